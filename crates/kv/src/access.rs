@@ -1,7 +1,7 @@
 //! What a command sees of the state while it executes.
 
 use bytes::Bytes;
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{Level, LogTime, Slot};
 
 use crate::position::ScanPosition;
 use crate::{BadBytes, EventClass, Used, Value};
@@ -23,6 +23,12 @@ pub trait Access {
     /// The time that time left is counted from. At apply it is the log time of the entry; for a query
     /// it is the log time as of now, at or after that of the state.
     fn now(&self) -> LogTime;
+
+    /// Returns the group's cluster version. A write whose effect has changed between versions decides by
+    /// it, so that old logs replay unchanged and replicas of different releases agree.
+    fn level(&self) -> Level {
+        Level::NEWEST
+    }
 
     /// The live record of `key`.
     fn get(&self, key: &[u8]) -> Option<Record>;

@@ -9,7 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_types::{Index, LogTime, Slot};
+use kontiki_types::{Index, Level, LogTime, Slot};
 
 pub(crate) use self::pages::Collected;
 
@@ -47,6 +47,7 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) next_due: &'a mut u64,
     pub(crate) steward: Option<&'a dyn Steward>,
     pub(crate) ledger: &'a mut Ledger,
+    pub(crate) level: Level,
     /// The entry at hand.
     pub(crate) index: Index,
     /// The time of the commands: the log time, or that at which they were rehearsed.
@@ -318,6 +319,10 @@ impl<S: Store> Batch<'_, S> {
 impl<S: Store> Access for Batch<'_, S> {
     fn now(&self) -> LogTime {
         self.now
+    }
+
+    fn level(&self) -> Level {
+        self.level
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {

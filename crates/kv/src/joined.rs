@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{Level, LogTime, Slot};
 
 use crate::command::ScanPosition;
 use crate::command::joint::{Carried, Change, Decision};
@@ -47,6 +47,10 @@ impl<'a> Joined<'a> {
 impl Access for Joined<'_> {
     fn now(&self) -> LogTime {
         self.own.now()
+    }
+
+    fn level(&self) -> Level {
+        self.own.level()
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {

@@ -334,6 +334,7 @@ impl<S: Store> Machine<S> {
         View {
             store: &self.store,
             tables: &self.tables,
+            level: self.level,
             next_due: self.next_due,
             steward: self.steward.as_deref(),
             clock,
@@ -754,6 +755,7 @@ impl<S: Store> Machine<S> {
             next_due: &mut self.next_due,
             steward: self.steward.as_deref(),
             ledger: &mut self.ledger,
+            level: self.level,
             index: self.applying,
             now,
             last_read: &self.last_read,

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use kontiki_types::plant::{Plant, planted};
-use kontiki_types::{LogTime, Slot};
+use kontiki_types::{Level, LogTime, Slot};
 
 use crate::batch::{record, version};
 use crate::expiry::first_due;
@@ -25,6 +25,7 @@ use crate::{Access, BadBytes, MachineError, Record, Row, Steward, Store, Used};
 pub(crate) struct View<'a, S> {
     pub(crate) store: &'a S,
     pub(crate) tables: &'a Tables,
+    pub(crate) level: Level,
     pub(crate) next_due: u64,
     pub(crate) steward: Option<&'a dyn Steward>,
     /// The caller's clock.
@@ -98,6 +99,10 @@ impl<S: Store> Access for View<'_, S> {
     /// [`QueryAnswer::Due`](crate::QueryAnswer::Due).
     fn now(&self) -> LogTime {
         self.tables.log_time.max(self.clock)
+    }
+
+    fn level(&self) -> Level {
+        self.level
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {

@@ -23,7 +23,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kontiki_types::{Index, LogTime, Slot, split_key};
+use kontiki_types::{Index, Level, LogTime, Slot, split_key};
 
 use crate::command::functions::{
     self, Fcall, Function, FunctionKill, FunctionLoad, FunctionRestore, FunctionStats,
@@ -556,6 +556,10 @@ fn live(state: &dyn Access, key: &[u8], now: LogTime) -> Option<Record> {
 impl Access for Rehearsal<'_> {
     fn now(&self) -> LogTime {
         self.now
+    }
+
+    fn level(&self) -> Level {
+        self.look(|state| state.level()).unwrap_or_default()
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {

@@ -14,8 +14,14 @@ impl Level {
     /// Strings, and commands on them.
     pub const FIRST: Self = Self(1);
 
-    /// The newest level that this version knows: values of all kinds.
-    pub const NEWEST: Self = Self(2);
+    /// Collections, scripts, users and databases.
+    pub const SECOND: Self = Self(2);
+
+    /// Writes carry a budget of memory and work.
+    pub const THIRD: Self = Self(3);
+
+    /// The newest level that this version knows.
+    pub const NEWEST: Self = Self::THIRD;
 
     /// The level with this number, if this version knows it.
     pub const fn known(number: u8) -> Option<Self> {

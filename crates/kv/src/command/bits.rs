@@ -23,7 +23,7 @@ const GETBIT: Entry = Entry::new("getbit", 3, Group::Bitmap, "2.2.0")
 
 command! {
     /// GETBIT.
-    read 8: GetBit [key] { key: Bytes, offset: u64 }
+    read 8 since FIRST: GetBit [key] { key: Bytes, offset: u64 }
 }
 
 impl ReadCommand for GetBit {
@@ -70,7 +70,7 @@ const SETBIT: Entry = Entry::new("setbit", 4, Group::Bitmap, "2.2.0")
 
 command! {
     /// SETBIT.
-    write 11: SetBit [key] { key: Bytes, offset: u64, bit: bool }
+    write 11 since FIRST: SetBit [key] { key: Bytes, offset: u64, bit: bool }
 }
 
 impl WriteCommand for SetBit {
@@ -165,7 +165,7 @@ const BITCOUNT: Entry = Entry::new("bitcount", -2, Group::Bitmap, "2.6.0")
 
 command! {
     /// BITCOUNT.
-    read 9: BitCount [key] {
+    read 9 since FIRST: BitCount [key] {
         key: Bytes,
         /// The part that is counted; `None`: all.
         range: Option<BitRange>,
@@ -223,7 +223,7 @@ const BITPOS: Entry = Entry::new("bitpos", -3, Group::Bitmap, "2.8.7")
 
 command! {
     /// BITPOS.
-    read 10: BitPos [key] {
+    read 10 since FIRST: BitPos [key] {
         key: Bytes,
         /// The bit looked for.
         bit: bool,
@@ -299,7 +299,7 @@ const BITOP: Entry = Entry::new("bitop", -4, Group::Bitmap, "2.6.0")
 
 command! {
     /// BITOP.
-    write 12 long: BitOp [to, from] {
+    write 12 since FIRST long: BitOp [to, from] {
         /// How the operands are combined.
         operation: BitOperation,
         /// Where the result goes.

@@ -5,6 +5,7 @@
 //! [`Entry`](super::entry::Entry).
 
 use bytes::Bytes;
+use kontiki_types::Level;
 
 use super::codec::{DecodeError, Reader};
 pub(crate) use super::parsed::{Cost, FEW, Gather, LARGE, ReadCommand, Spread, WriteCommand};
@@ -16,6 +17,8 @@ pub(crate) struct Form {
     /// The name of the command's type.
     pub(crate) name: &'static str,
     pub(crate) tag: u8,
+    /// The lowest cluster version whose replicas can decode the tag.
+    pub(crate) level: Level,
     /// See [`Command::is_long`](super::parsed::Command::is_long).
     pub(crate) is_long: bool,
     pub(crate) take: Take,
@@ -57,15 +60,15 @@ impl<T> Keys for Vec<(Bytes, T)> {
     }
 }
 
-/// Makes the type of a command: `read` or `write`, its tag in the log, its name, in brackets the
-/// fields that are keys, and all fields in the order in which they are logged. `long` after the tag of a write says that
-/// it goes through all values of its keys.
+/// Makes the type of a command: `read` or `write`, its tag in the log, the [`Level`] that introduced
+/// the tag, its name, in brackets the fields that are keys, and all fields in the order in which they
+/// are logged. `long` after the level of a write says that it goes through all values of its keys.
 ///
 /// Tags are for ever. A command whose fields change gets another one.
 macro_rules! command {
     (
         $(#[$about:meta])*
-        $kind:ident $tag:literal $($pace:ident)?: $name:ident [$($key:ident),*] {
+        $kind:ident $tag:literal since $level:ident $($pace:ident)?: $name:ident [$($key:ident),*] {
             $($(#[$about_field:meta])* $field:ident: $type:ty),* $(,)?
         }
     ) => {
@@ -108,6 +111,7 @@ macro_rules! command {
             const FORM: $crate::command::declare::Form = $crate::command::declare::Form {
                 name: stringify!($name),
                 tag: $tag,
+                level: kontiki_types::Level::$level,
                 is_long: command!(@is_long $($pace)?),
                 take: command!(@take $kind |reader| {
                     let _ = &reader;

@@ -23,7 +23,7 @@ const DUMP: Entry = Entry::new("dump", 2, Group::Generic, "2.6.0")
 
 command! {
     /// DUMP.
-    read 178: Dump [key] { key: Bytes }
+    read 178 since SECOND: Dump [key] { key: Bytes }
 }
 
 impl ReadCommand for Dump {
@@ -57,7 +57,7 @@ const RESTORE: Entry = Entry::new("restore", -4, Group::Generic, "2.6.0")
 
 command! {
     /// RESTORE. The log has the value as it is stored here, so no replica reads the format of others.
-    write 175: Restore [key] {
+    write 175 since SECOND: Restore [key] {
         key: Bytes,
         kind: Kind,
         /// The bytes that its kind has in a row.

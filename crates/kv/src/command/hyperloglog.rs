@@ -23,7 +23,7 @@ const PFADD: Entry = Entry::new("pfadd", -2, Group::HyperLogLog, "2.8.9")
 
 command! {
     /// PFADD.
-    write 171: PfAdd [key] { key: Bytes, elements: Vec<Bytes> }
+    write 171 since SECOND: PfAdd [key] { key: Bytes, elements: Vec<Bytes> }
 }
 
 /// The HyperLogLog of a key.
@@ -67,7 +67,7 @@ const PFCOUNT: Entry = Entry::new("pfcount", -2, Group::HyperLogLog, "2.8.9")
 
 command! {
     /// PFCOUNT.
-    read 171: PfCount [keys] { keys: Vec<Bytes> }
+    read 171 since SECOND: PfCount [keys] { keys: Vec<Bytes> }
 }
 
 impl ReadCommand for PfCount {
@@ -100,7 +100,7 @@ const PFMERGE: Entry = Entry::new("pfmerge", -2, Group::HyperLogLog, "2.8.9")
 
 command! {
     /// PFMERGE.
-    write 172: PfMerge [to, keys] { to: Bytes, keys: Vec<Bytes> }
+    write 172 since SECOND: PfMerge [to, keys] { to: Bytes, keys: Vec<Bytes> }
 }
 
 impl WriteCommand for PfMerge {
@@ -136,7 +136,7 @@ const PFDEBUG: Entry = Entry::new("pfdebug", 3, Group::HyperLogLog, "2.8.9")
 
 command! {
     /// PFDEBUG DECODE, ENCODING.
-    read 172: PfDebug [key] { key: Bytes, question: PfQuestion }
+    read 172 since SECOND: PfDebug [key] { key: Bytes, question: PfQuestion }
 }
 
 /// What PFDEBUG is asked.
@@ -161,7 +161,7 @@ tagged!(PfQuestion, "question of PFDEBUG", {
 
 command! {
     /// PFDEBUG TODENSE, GETREG: both make it dense.
-    write 173: PfToDense [key] {
+    write 173 since SECOND: PfToDense [key] {
         key: Bytes,
         /// Whether the answer is the value of each register.
         shows_registers: bool,

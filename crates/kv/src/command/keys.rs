@@ -25,7 +25,7 @@ const COPY: Entry = Entry::new("copy", -3, Group::Generic, "6.2.0")
 
 command! {
     /// COPY: the copy ends when `from` does.
-    write 16 long: Copy [from, to] {
+    write 16 since FIRST long: Copy [from, to] {
         from: Bytes,
         to: Bytes,
         /// Whether to override a live `to`.
@@ -99,7 +99,7 @@ const MOVE: Entry = Entry::new("move", 3, Group::Generic, "1.0.0")
 
 command! {
     /// MOVE: `from` becomes `to`, which has the same slot.
-    write 151: Move [from] { from: Bytes, to: Bytes }
+    write 151 since SECOND: Move [from] { from: Bytes, to: Bytes }
 }
 
 impl WriteCommand for Move {
@@ -135,7 +135,7 @@ const UNLINK: Entry = Entry::new("unlink", -2, Group::Generic, "4.0.0")
 
 command! {
     /// DEL, UNLINK.
-    write 14: Del [keys] { keys: Vec<Bytes> }
+    write 14 since FIRST: Del [keys] { keys: Vec<Bytes> }
 }
 
 impl WriteCommand for Del {
@@ -179,7 +179,7 @@ const TOUCH: Entry = Entry::new("touch", -2, Group::Generic, "3.2.1")
 
 command! {
     /// EXISTS, TOUCH: how many of the keys, counted as often as named, are live.
-    read 12: Exists [keys] { keys: Vec<Bytes> }
+    read 12 since FIRST: Exists [keys] { keys: Vec<Bytes> }
 }
 
 impl ReadCommand for Exists {
@@ -206,7 +206,7 @@ const TYPE: Entry = Entry::new("type", 2, Group::Generic, "1.0.0")
 
 command! {
     /// TYPE.
-    read 13: Type [key] { key: Bytes }
+    read 13 since FIRST: Type [key] { key: Bytes }
 }
 
 impl ReadCommand for Type {
@@ -239,7 +239,7 @@ const RENAMENX: Entry = Entry::new("renamenx", 3, Group::Generic, "1.0.0")
 
 command! {
     /// RENAME, RENAMENX: `to` takes the value and the expiry of `from`, which ends.
-    write 15: Rename [from, to] {
+    write 15 since FIRST: Rename [from, to] {
         from: Bytes,
         to: Bytes,
         /// RENAMENX: only if `to` is absent, with a number as the answer.
@@ -318,12 +318,12 @@ const EMBEDDED_MAX: usize = 44;
 
 command! {
     /// OBJECT ENCODING.
-    read 19: ObjectEncoding [key] { key: Bytes }
+    read 19 since FIRST: ObjectEncoding [key] { key: Bytes }
 }
 
 command! {
     /// OBJECT ENCODING on a node that was given other limits than a new redis-server has.
-    read 179: EncodingBy [key] {
+    read 179 since SECOND: EncodingBy [key] {
         key: Bytes,
         hash: (u64, u64),
         sorted_set: (u64, u64),
@@ -365,7 +365,7 @@ fn encoding(state: &dyn Access, key: &[u8], limits: &FormLimits) -> Reply {
 
 command! {
     /// OBJECT IDLETIME, and OBJECT FREQ with `counts`.
-    read 181: ObjectUse [key] { key: Bytes, counts: bool }
+    read 181 since SECOND: ObjectUse [key] { key: Bytes, counts: bool }
 }
 
 fn object_use(args: &Args<'_>, counts: bool) -> Result<Parsed, Reply> {
@@ -442,7 +442,7 @@ const RECORD_OVERHEAD: usize = sizes::OVERHEAD;
 
 command! {
     /// MEMORY USAGE: about the bytes that the record takes.
-    read 20: MemoryUsage [key] { key: Bytes }
+    read 20 since FIRST: MemoryUsage [key] { key: Bytes }
 }
 
 impl ReadCommand for MemoryUsage {

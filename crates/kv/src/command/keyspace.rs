@@ -23,7 +23,7 @@ const DBSIZE: Entry = Entry::new("dbsize", 1, Group::Server, "1.0.0")
 
 command! {
     /// DBSIZE.
-    read 18: DbSize [] {}
+    read 18 since FIRST: DbSize [] {}
 }
 
 impl ReadCommand for DbSize {
@@ -56,7 +56,7 @@ const FLUSHDB: Entry = Entry::new("flushdb", -1, Group::Server, "1.0.0")
 
 command! {
     /// FLUSHDB, FLUSHALL.
-    write 19: Flush [] {}
+    write 19 since FIRST: Flush [] {}
 }
 
 impl WriteCommand for Flush {
@@ -96,7 +96,7 @@ const KEYS: Entry = Entry::new("keys", 2, Group::Generic, "1.0.0")
 
 command! {
     /// KEYS.
-    read 14: Keys [] {
+    read 14 since FIRST: Keys [] {
         /// A glob pattern.
         pattern: Bytes,
     }
@@ -141,7 +141,7 @@ const RANDOMKEY: Entry = Entry::new("randomkey", 1, Group::Generic, "1.0.0")
 
 command! {
     /// RANDOMKEY.
-    read 15: RandomKey [] {
+    read 15 since FIRST: RandomKey [] {
         /// Which key: a random number of the node.
         choice: u64,
     }
@@ -184,7 +184,7 @@ const SCAN: Entry = Entry::new("scan", -2, Group::Generic, "2.8.0")
 
 command! {
     /// SCAN.
-    read 17: Scan [] {
+    read 17 since FIRST: Scan [] {
         /// Where to go on.
         from: ScanPosition,
         /// Only keys that match this glob pattern.
@@ -198,7 +198,7 @@ command! {
 
 command! {
     /// SCAN with TYPE.
-    read 28: ScanKind [] {
+    read 28 since SECOND: ScanKind [] {
         from: ScanPosition,
         pattern: Option<Bytes>,
         count: u64,
@@ -265,7 +265,7 @@ const SWAPDB: Entry = Entry::new("swapdb", 3, Group::Server, "4.0.0")
 
 command! {
     /// SWAPDB.
-    write 152 long: SwapDb [] { one: u8, other: u8 }
+    write 152 since SECOND long: SwapDb [] { one: u8, other: u8 }
 }
 
 impl SwapDb {

@@ -36,7 +36,7 @@ const LCS: Entry = Entry::new("lcs", -3, Group::String, "7.0.0")
 
 command! {
     /// LCS.
-    read 7: Lcs [first, second] {
+    read 7 since FIRST: Lcs [first, second] {
         first: Bytes,
         second: Bytes,
         /// What of the longest common subsequence is wanted.
@@ -95,7 +95,7 @@ fn output(args: &Args<'_>) -> Result<LcsOutput, Reply> {
 
 command! {
     /// LCS with arguments that are refused: what the keys have comes first.
-    read 27: RefusedLcs [first, second] { first: Bytes, second: Bytes, refusal: Reply }
+    read 27 since SECOND: RefusedLcs [first, second] { first: Bytes, second: Bytes, refusal: Reply }
 }
 
 impl ReadCommand for RefusedLcs {

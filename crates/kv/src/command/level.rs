@@ -1,27 +1,18 @@
-//! Which level a group must have for a command.
+//! The cluster version ([`Level`]) that a command needs.
 //!
-//! The tag that a command has in the log says it, so a new command has nothing to declare.
+//! Every form declares the level that introduced it: data commands in `command!`, the others in the
+//! exhaustive matches here. A new form therefore does not compile without a level, and a new level
+//! does not change what existing forms need.
 
 use bytes::Bytes;
 use kontiki_types::{Level, split_key};
 
-use super::codec::Field;
 use super::keys::ObjectUse;
 use super::keyspace::ScanRequest;
 use super::lcs::RefusedLcs;
 use super::parsed::{Parsed, Read, Write};
+use super::table::forms;
 use crate::{Kind, Reply};
-
-/// The last tag of commands that the first level has, and the last one of replies.
-const FIRST_COMMANDS: u8 = 25;
-const FIRST_REPLIES: u8 = 11;
-
-/// The level that has the tag with which `field` begins. `first` is the last tag of the first level.
-fn level_of_tag(field: &impl Field, first: u8) -> Level {
-    let mut bytes = Vec::new();
-    field.put(&mut bytes);
-    if bytes.first().is_some_and(|tag| *tag > first) { Level::NEWEST } else { Level::FIRST }
-}
 
 impl Parsed {
     /// The level that a group needs to carry out the command.
@@ -42,24 +33,39 @@ impl Parsed {
 impl Write {
     /// The level that a group needs to carry out the command. Only the steward knows it of a call.
     pub fn level(&self) -> Level {
-        match self {
+        let form = match self {
+            Self::Data(command) => forms::write_level(command.tag()),
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => highest(commands),
-            _ => {
-                level_of_tag(self, FIRST_COMMANDS).max(level_of_keys(|visit| self.each_key(visit)))
+            Self::PutIfVersion { .. } | Self::FlushSlots { .. } | Self::Steward { .. } => {
+                Level::FIRST
             }
-        }
+            Self::InDatabase { write, .. } => write.level().max(Level::SECOND),
+            Self::PutForm { .. } | Self::Joint { .. } => Level::SECOND,
+        };
+        form.max(level_of_keys(|visit| self.each_key(visit)))
     }
 }
 
 impl Read {
     /// The level that a group needs to carry out the command.
     pub fn level(&self) -> Level {
-        match self {
+        let form = match self {
+            Self::Data(command) => forms::read_level(command.tag()),
             Self::Answer(reply) => level_of_reply(reply),
-            _ => {
-                level_of_tag(self, FIRST_COMMANDS).max(level_of_keys(|visit| self.each_key(visit)))
-            }
-        }
+            Self::IfLive { .. }
+            | Self::Versions { .. }
+            | Self::GetWithVersion { .. }
+            | Self::CountSlots { .. }
+            | Self::KeysOfSlots { .. }
+            | Self::Steward { .. } => Level::FIRST,
+            Self::IfKind { .. } | Self::Unsettled {} | Self::Values { .. } => Level::SECOND,
+            Self::InDatabase { read, .. } => read.level().max(Level::SECOND),
+            Self::Ready { attempts: commands, .. }
+            | Self::Wait { attempts: commands, .. }
+            | Self::Begin { reads: commands }
+            | Self::Dated { reads: commands, .. } => highest(commands).max(Level::SECOND),
+        };
+        form.max(level_of_keys(|visit| self.each_key(visit)))
     }
 }
 
@@ -68,7 +74,7 @@ fn level_of_keys<'a>(each_key: impl FnOnce(&mut dyn FnMut(&'a Bytes))) -> Level 
     let mut level = Level::FIRST;
     each_key(&mut |key| {
         if split_key(key).0 > 0 {
-            level = Level::NEWEST;
+            level = Level::SECOND;
         }
     });
     level
@@ -79,14 +85,29 @@ fn highest(commands: &[Parsed]) -> Level {
 }
 
 fn level_of_reply(reply: &Reply) -> Level {
-    let parts = match reply {
-        Reply::Array(items) | Reply::Set(items) => items.iter().map(level_of_reply).max(),
-        Reply::Map(pairs) => {
-            pairs.iter().map(|(key, value)| level_of_reply(key).max(level_of_reply(value))).max()
-        }
-        _ => None,
+    let of_pairs = |pairs: &[(Reply, Reply)]| {
+        let each = pairs.iter().map(|(key, value)| level_of_reply(key).max(level_of_reply(value)));
+        each.max().unwrap_or_default()
     };
-    parts.unwrap_or_else(|| level_of_tag(reply, FIRST_REPLIES))
+    match reply {
+        Reply::Ok
+        | Reply::Simple(_)
+        | Reply::Status(_)
+        | Reply::Nil
+        | Reply::NilArray
+        | Reply::Integer(_)
+        | Reply::Bulk(_)
+        | Reply::Verbatim(_)
+        | Reply::Error(_) => Level::FIRST,
+        Reply::Array(items) | Reply::Set(items) => {
+            items.iter().map(level_of_reply).max().unwrap_or_default()
+        }
+        Reply::Map(pairs) => of_pairs(pairs),
+        Reply::Pairs(pairs) | Reply::Keyed(pairs) => of_pairs(pairs).max(Level::SECOND),
+        Reply::Double(_) | Reply::Decimal(_) | Reply::Boolean(_) | Reply::BigNumber(_) => {
+            Level::SECOND
+        }
+    }
 }
 
 /// Some requests of the first level have a new form, since there are values of several kinds and several
@@ -134,7 +155,7 @@ mod tests {
             assert_eq!(parsed(line).at_level(Level::FIRST), parsed(line), "{line}");
         }
         for line in ["HSET k f v", "HGET k f", "HSCAN k 0 COUNT x"] {
-            assert_eq!(parsed(line).at_level(Level::FIRST).level(), Level::NEWEST, "{line}");
+            assert_eq!(parsed(line).at_level(Level::FIRST).level(), Level::SECOND, "{line}");
         }
     }
 
@@ -142,7 +163,7 @@ mod tests {
     fn other_databases_need_the_next_level() {
         let words = [&b"SET"[..], b"k", b"v"].map(Bytes::from_static);
         let set = |database| parse_in(database, &words, 0).unwrap().level();
-        assert_eq!((set(0), set(1)), (Level::FIRST, Level::NEWEST));
+        assert_eq!((set(0), set(1)), (Level::FIRST, Level::SECOND));
     }
 
     #[test]
@@ -152,9 +173,9 @@ mod tests {
             Write::Exec { watched: Vec::new(), commands }.level()
         };
         assert_eq!(exec(&["SET k v", "GET k"]), Level::FIRST);
-        assert_eq!(exec(&["SET k v", "HGET k f"]), Level::NEWEST);
+        assert_eq!(exec(&["SET k v", "HGET k f"]), Level::SECOND);
         let pairs = Reply::Array(vec![Reply::Nil, Reply::Pairs(Vec::new())]);
-        assert_eq!(Read::Answer(pairs).level(), Level::NEWEST);
+        assert_eq!(Read::Answer(pairs).level(), Level::SECOND);
     }
 
     #[test]

@@ -59,7 +59,7 @@ const RPUSHX: Entry = Entry::new("rpushx", -3, Group::List, "2.2.0")
 
 command! {
     /// LPUSH, RPUSH, LPUSHX, RPUSHX.
-    write 70: Push [key] {
+    write 70 since SECOND: Push [key] {
         key: Bytes,
         elements: Vec<Bytes>,
         end: End,
@@ -122,7 +122,7 @@ const RPOP: Entry = Entry::new("rpop", -2, Group::List, "1.0.0")
 
 command! {
     /// LPOP, RPOP.
-    write 71: Pop [key] {
+    write 71 since SECOND: Pop [key] {
         key: Bytes,
         end: End,
         /// How many; `None`: one, not in an array.
@@ -196,7 +196,7 @@ const LLEN: Entry = Entry::new("llen", 2, Group::List, "1.0.0")
 
 command! {
     /// LLEN.
-    read 70: LLen [key] { key: Bytes }
+    read 70 since SECOND: LLen [key] { key: Bytes }
 }
 
 impl ReadCommand for LLen {
@@ -221,7 +221,7 @@ const LRANGE: Entry = Entry::new("lrange", 4, Group::List, "1.0.0")
 
 command! {
     /// LRANGE.
-    read 71: LRange [key] { key: Bytes, start: i64, stop: i64 }
+    read 71 since SECOND: LRange [key] { key: Bytes, start: i64, stop: i64 }
 }
 
 impl ReadCommand for LRange {
@@ -279,7 +279,7 @@ fn if_list(key: Bytes, live: Reply, absent: Reply) -> Parsed {
 
 command! {
     /// LINDEX.
-    read 72: LIndex [key] { key: Bytes, index: i64 }
+    read 72 since SECOND: LIndex [key] { key: Bytes, index: i64 }
 }
 
 impl ReadCommand for LIndex {
@@ -309,7 +309,7 @@ const LSET: Entry = Entry::new("lset", 4, Group::List, "1.0.0")
 
 command! {
     /// LSET.
-    write 72: LSet [key] { key: Bytes, index: i64, element: Bytes }
+    write 72 since SECOND: LSet [key] { key: Bytes, index: i64, element: Bytes }
 }
 
 impl WriteCommand for LSet {
@@ -343,7 +343,7 @@ const LINSERT: Entry = Entry::new("linsert", 5, Group::List, "2.2.0")
 
 command! {
     /// LINSERT.
-    write 73 long: LInsert [key] {
+    write 73 since SECOND long: LInsert [key] {
         key: Bytes,
         /// Whether it comes behind the pivot.
         is_behind: bool,
@@ -380,7 +380,7 @@ const LREM: Entry = Entry::new("lrem", 4, Group::List, "1.0.0")
 
 command! {
     /// LREM.
-    write 74 long: LRem [key] {
+    write 74 since SECOND long: LRem [key] {
         key: Bytes,
         /// How many: the first ones, if negative the last ones, 0 all.
         count: i64,
@@ -431,7 +431,7 @@ const LTRIM: Entry = Entry::new("ltrim", 4, Group::List, "1.0.0")
 
 command! {
     /// LTRIM.
-    write 75: LTrim [key] { key: Bytes, start: i64, stop: i64 }
+    write 75 since SECOND: LTrim [key] { key: Bytes, start: i64, stop: i64 }
 }
 
 impl WriteCommand for LTrim {
@@ -461,7 +461,7 @@ const LPOS: Entry = Entry::new("lpos", -3, Group::List, "6.0.6")
 
 command! {
     /// LPOS.
-    read 73: LPos [key] {
+    read 73 since SECOND: LPos [key] {
         key: Bytes,
         element: Bytes,
         /// The match to begin with, from 1 on; negative: from the end.
@@ -558,7 +558,7 @@ pub(super) fn end(argument: Option<&Bytes>) -> Result<End, Reply> {
 
 command! {
     /// LMOVE, RPOPLPUSH.
-    write 76: LMove [from, to] {
+    write 76 since SECOND: LMove [from, to] {
         from: Bytes,
         to: Bytes,
         /// Where the element is taken.
@@ -639,7 +639,7 @@ pub(super) fn pop_count(options: &[Bytes]) -> Result<u64, Reply> {
 
 command! {
     /// LMPOP.
-    write 77: PopFirst [keys] {
+    write 77 since SECOND: PopFirst [keys] {
         keys: Vec<Bytes>,
         end: End,
         /// How many elements; `None`: one, not in an array.

@@ -141,7 +141,7 @@ const ONLY_SYNC_OR_ASYNC: &str = "ERR SCRIPT FLUSH only support SYNC|ASYNC optio
 
 command! {
     /// EVAL, EVALSHA and the forms that only read. Carried out by a [`Rehearsal`](crate::Rehearsal) alone.
-    write 146: Eval [keys] {
+    write 146 since SECOND: Eval [keys] {
         source: Source,
         keys: Vec<Bytes>,
         args: Vec<Bytes>,
@@ -155,37 +155,37 @@ command! {
 
 command! {
     /// EXEC, if scripts are among its commands. Carried out by a [`Rehearsal`](crate::Rehearsal) alone.
-    write 141: ExecScripts [watched, commands] { watched: Vec<(Bytes, u64)>, commands: Vec<Parsed> }
+    write 141 since SECOND: ExecScripts [watched, commands] { watched: Vec<(Bytes, u64)>, commands: Vec<Parsed> }
 }
 
 command! {
     /// SCRIPT LOAD. Carried out by a [`Rehearsal`](crate::Rehearsal) alone: it has to compile.
-    write 142: ScriptLoad [] { text: Bytes }
+    write 142 since SECOND: ScriptLoad [] { text: Bytes }
 }
 
 command! {
     /// SCRIPT KILL. Carried out by a [`Rehearsal`](crate::Rehearsal) alone.
-    write 143: ScriptKill [] {}
+    write 143 since SECOND: ScriptKill [] {}
 }
 
 command! {
     /// What the log gets of a script that is loaded, or evaluated for the first time.
-    write 144: KeepScript [] { text: Bytes, is_loaded: bool }
+    write 144 since SECOND: KeepScript [] { text: Bytes, is_loaded: bool }
 }
 
 command! {
     /// SCRIPT FLUSH.
-    write 145: ScriptFlush [] {}
+    write 145 since SECOND: ScriptFlush [] {}
 }
 
 command! {
     /// SCRIPT EXISTS.
-    read 140: ScriptExists [] { sums: Vec<Bytes> }
+    read 140 since SECOND: ScriptExists [] { sums: Vec<Bytes> }
 }
 
 command! {
     /// The text of a script that another group does not know; nil if this one does not, either.
-    read 141: ScriptText [] { sum: Bytes }
+    read 141 since SECOND: ScriptText [] { sum: Bytes }
 }
 
 /// Whether an encoded write is for a [`Rehearsal`](crate::Rehearsal).

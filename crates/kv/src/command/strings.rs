@@ -29,7 +29,7 @@ const APPEND: Entry = Entry::new("append", 3, Group::String, "2.0.0")
 
 command! {
     /// APPEND.
-    write 7: Append [key] { key: Bytes, value: Bytes }
+    write 7 since FIRST: Append [key] { key: Bytes, value: Bytes }
 }
 
 impl WriteCommand for Append {
@@ -63,7 +63,7 @@ const GET: Entry = Entry::new("get", 2, Group::String, "1.0.0")
 
 command! {
     /// GET.
-    read 3: Get [key] { key: Bytes }
+    read 3 since FIRST: Get [key] { key: Bytes }
 }
 
 impl ReadCommand for Get {
@@ -86,7 +86,7 @@ const GETDEL: Entry = Entry::new("getdel", 2, Group::String, "6.2.0")
 
 command! {
     /// GETDEL.
-    write 4: GetDel [key] { key: Bytes }
+    write 4 since FIRST: GetDel [key] { key: Bytes }
 }
 
 impl WriteCommand for GetDel {
@@ -111,7 +111,7 @@ const GETEX: Entry = Entry::new("getex", -2, Group::String, "6.2.0")
 
 command! {
     /// GETEX with an option; without one it is a [`Get`].
-    write 3: GetEx [key] {
+    write 3 since FIRST: GetEx [key] {
         key: Bytes,
         /// What becomes of its expiry; [`Expiry::Clear`] for PERSIST.
         expiry: Expiry,
@@ -169,7 +169,7 @@ const GETRANGE: Entry = Entry::new("getrange", 4, Group::String, "2.4.0")
 
 command! {
     /// GETRANGE, SUBSTR: both ends are included, and count from the end if negative.
-    read 6: GetRange [key] { key: Bytes, start: i64, end: i64 }
+    read 6 since FIRST: GetRange [key] { key: Bytes, start: i64, end: i64 }
 }
 
 impl ReadCommand for GetRange {
@@ -213,7 +213,7 @@ const MGET: Entry = Entry::new("mget", -2, Group::String, "1.0.0")
 
 command! {
     /// MGET.
-    read 4: MGet [keys] { keys: Vec<Bytes> }
+    read 4 since FIRST: MGet [keys] { keys: Vec<Bytes> }
 }
 
 impl ReadCommand for MGet {
@@ -243,7 +243,7 @@ const MSET: Entry = Entry::new("mset", -3, Group::String, "1.0.1")
 
 command! {
     /// MSET: a later pair overrides an earlier one.
-    write 5: MSet [pairs] { pairs: Vec<(Bytes, Bytes)> }
+    write 5 since FIRST: MSet [pairs] { pairs: Vec<(Bytes, Bytes)> }
 }
 
 impl WriteCommand for MSet {
@@ -268,7 +268,7 @@ const MSETNX: Entry = Entry::new("msetnx", -3, Group::String, "1.0.1")
 
 command! {
     /// MSETNX: all or nothing.
-    write 6: MSetNx [pairs] { pairs: Vec<(Bytes, Bytes)> }
+    write 6 since FIRST: MSetNx [pairs] { pairs: Vec<(Bytes, Bytes)> }
 }
 
 impl WriteCommand for MSetNx {
@@ -317,7 +317,7 @@ const SET: Entry = Entry::new("set", -3, Group::String, "1.0.0")
 
 command! {
     /// SET, SETEX, PSETEX, GETSET.
-    write 1: Set [key] {
+    write 1 since FIRST: Set [key] {
         key: Bytes,
         value: Bytes,
         condition: Condition,
@@ -452,7 +452,7 @@ const SETNX: Entry = Entry::new("setnx", 3, Group::String, "1.0.0")
 
 command! {
     /// SETNX: as SET NX, with a number as the answer.
-    write 2: SetNx [key] { key: Bytes, value: Bytes }
+    write 2 since FIRST: SetNx [key] { key: Bytes, value: Bytes }
 }
 
 impl WriteCommand for SetNx {
@@ -477,7 +477,7 @@ const SETRANGE: Entry = Entry::new("setrange", 4, Group::String, "2.2.0")
 
 command! {
     /// SETRANGE.
-    write 8: SetRange [key] {
+    write 8 since FIRST: SetRange [key] {
         key: Bytes,
         /// Where `value` starts; a gap before it is filled with zero bytes.
         offset: u64,
@@ -522,7 +522,7 @@ const STRLEN: Entry = Entry::new("strlen", 2, Group::String, "2.2.0")
 
 command! {
     /// STRLEN.
-    read 5: StrLen [key] { key: Bytes }
+    read 5 since FIRST: StrLen [key] { key: Bytes }
 }
 
 impl ReadCommand for StrLen {

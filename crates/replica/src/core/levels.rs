@@ -90,13 +90,15 @@ impl Core {
         if level == Level::NEWEST {
             return None;
         }
-        self.followers().find_map(|node| {
+        let laggards = self.followers().filter_map(|node| {
             let info = self.node(node)?;
             let is_silent = node != self.me.id && !self.is_alive(node);
             // A node that is alive and may follow does so within a moment.
-            let lags = info.level < Level::NEWEST && (info.level_max < Level::NEWEST || is_silent);
-            lags.then_some(Laggard { level, node, is_silent })
-        })
+            let reachable = if is_silent { info.level } else { info.level.max(info.level_max) };
+            let laggard = Laggard { level: level.max(reachable), node, is_silent };
+            (reachable < Level::NEWEST).then_some(laggard)
+        });
+        laggards.min_by_key(|laggard| laggard.level)
     }
 
     fn level_of(&self, node: NodeId, incarnation: Incarnation) -> Level {

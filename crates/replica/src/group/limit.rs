@@ -28,7 +28,7 @@ impl Group {
         if excess > 0
             && may_evict
             && self.is_leader()
-            && self.level == Level::NEWEST
+            && self.level >= Level::SECOND
             && !self.fullness.is_choosing
             && self.applied.index >= self.fullness.evicting
         {
@@ -51,7 +51,7 @@ impl Group {
 
     /// Whether the leader refuses writes that need memory. Nodes of older versions would not know the reason.
     pub(super) fn is_full(&self) -> bool {
-        self.fullness.is_full && self.is_leader() && self.level == Level::NEWEST
+        self.fullness.is_full && self.is_leader() && self.level >= Level::SECOND
     }
 
     /// Whether a write is refused for that.

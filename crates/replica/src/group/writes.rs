@@ -602,7 +602,7 @@ pub fn level_of(proposal: &Bytes) -> Option<Level> {
             write => Some(write.level()),
         },
         Body::Level(level) => Some(level),
-        Body::Rehearsed(_) | Body::Evict(_) => Some(Level::NEWEST),
+        Body::Rehearsed(_) | Body::Evict(_) => Some(Level::SECOND),
         Body::Tick | Body::Slots(_) | Body::Check(_) => Some(Level::FIRST),
     }
 }

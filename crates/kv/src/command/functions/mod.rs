@@ -152,7 +152,7 @@ impl Field for Home {
 
 command! {
     /// FCALL and FCALL_RO. Carried out by a [`Rehearsal`](crate::Rehearsal) alone.
-    write 168: Fcall [keys] {
+    write 168 since SECOND: Fcall [keys] {
         function: Bytes,
         keys: Vec<Bytes>,
         args: Vec<Bytes>,
@@ -169,7 +169,7 @@ command! {
 
 command! {
     /// FUNCTION LOAD. Carried out by a [`Rehearsal`](crate::Rehearsal) alone: it has to run the library.
-    write 161: FunctionLoad [home] {
+    write 161 since SECOND: FunctionLoad [home] {
         home: Home,
         code: Bytes,
         replaces: bool,
@@ -180,7 +180,7 @@ command! {
 
 command! {
     /// FUNCTION RESTORE. Carried out by a [`Rehearsal`](crate::Rehearsal) alone, as FUNCTION LOAD.
-    write 162: FunctionRestore [home] {
+    write 162 since SECOND: FunctionRestore [home] {
         home: Home,
         dump: Bytes,
         flushes: bool,
@@ -192,17 +192,17 @@ command! {
 
 command! {
     /// FUNCTION KILL. Carried out by a [`Rehearsal`](crate::Rehearsal) alone.
-    write 163: FunctionKill [home] { home: Home }
+    write 163 since SECOND: FunctionKill [home] { home: Home }
 }
 
 command! {
     /// FUNCTION STATS. Carried out by a [`Rehearsal`](crate::Rehearsal) alone, which knows what runs.
-    write 164: FunctionStats [home] { home: Home }
+    write 164 since SECOND: FunctionStats [home] { home: Home }
 }
 
 command! {
     /// What the log gets of libraries that are loaded.
-    write 165: KeepLibraries [home] {
+    write 165 since SECOND: KeepLibraries [home] {
         home: Home,
         libraries: Vec<Library>,
         /// Whether all others go.
@@ -214,7 +214,7 @@ command! {
 
 command! {
     /// FUNCTION DELETE.
-    write 166: FunctionDelete [home] {
+    write 166 since SECOND: FunctionDelete [home] {
         home: Home,
         name: Bytes,
         /// See [`sent_to_each_node`].
@@ -224,28 +224,28 @@ command! {
 
 command! {
     /// FUNCTION FLUSH.
-    write 167: FunctionFlush [home] { home: Home }
+    write 167 since SECOND: FunctionFlush [home] { home: Home }
 }
 
 command! {
     /// FUNCTION LIST.
-    read 160: FunctionList [home] { home: Home, pattern: Option<Bytes>, with_code: bool }
+    read 160 since SECOND: FunctionList [home] { home: Home, pattern: Option<Bytes>, with_code: bool }
 }
 
 command! {
     /// FUNCTION DUMP.
-    read 163: FunctionDump [home] { home: Home }
+    read 163 since SECOND: FunctionDump [home] { home: Home }
 }
 
 command! {
     /// FCALL with arguments that are refused once the function is found.
-    read 161: RefusedCall [home] { home: Home, function: Bytes, refusal: Reply }
+    read 161 since SECOND: RefusedCall [home] { home: Home, function: Bytes, refusal: Reply }
 }
 
 command! {
     /// For calls in a store of several groups: the libraries with these functions, nil for each that there is
     /// not.
-    read 162: LibrariesOf [home] { home: Home, functions: Vec<Bytes> }
+    read 162 since SECOND: LibrariesOf [home] { home: Home, functions: Vec<Bytes> }
 }
 
 /// The error for a function that no library has.

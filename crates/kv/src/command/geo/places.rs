@@ -70,7 +70,7 @@ const GEOHASH: Entry = Entry::new("geohash", -2, Group::Geo, "3.2.0")
 
 command! {
     /// GEOPOS, GEOHASH.
-    read 174: GeoLook [key] { key: Bytes, members: Vec<Bytes>, fact: GeoFact }
+    read 174 since SECOND: GeoLook [key] { key: Bytes, members: Vec<Bytes>, fact: GeoFact }
 }
 
 /// What can be asked of a member.
@@ -118,7 +118,7 @@ const GEODIST: Entry = Entry::new("geodist", -4, Group::Geo, "3.2.0")
 
 command! {
     /// GEODIST.
-    read 175: GeoDist [key] {
+    read 175 since SECOND: GeoDist [key] {
         key: Bytes,
         members: (Bytes, Bytes),
         /// Metres of the unit.

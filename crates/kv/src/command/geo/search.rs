@@ -109,12 +109,12 @@ const GEORADIUSBYMEMBER_RO: Entry = Entry::new("georadiusbymember_ro", -5, Group
 
 command! {
     /// A search that is answered.
-    read 176: GeoSearch [key] { key: Bytes, around: Around, shows: Shows }
+    read 176 since SECOND: GeoSearch [key] { key: Bytes, around: Around, shows: Shows }
 }
 
 command! {
     /// A search whose findings are stored.
-    write 174 long: GeoSearchStore [to, key] {
+    write 174 since SECOND long: GeoSearchStore [to, key] {
         to: Bytes,
         key: Bytes,
         around: Around,
@@ -127,7 +127,7 @@ command! {
 
 command! {
     /// A search with arguments that are no good. Redis looks at the key first, and at a member that is named.
-    read 177: GeoRefused [key] {
+    read 177 since SECOND: GeoRefused [key] {
         key: Bytes,
         /// The member that was named before the mistake.
         member: Option<Bytes>,

@@ -52,7 +52,7 @@ const SDIFF: Entry = Entry::new("sdiff", -2, Group::Set, "1.0.0")
 
 command! {
     /// SUNION, SINTER, SDIFF.
-    read 96: SCombine [keys] { keys: Vec<Bytes>, by: Combination }
+    read 96 since SECOND: SCombine [keys] { keys: Vec<Bytes>, by: Combination }
 }
 
 /// What several sets come to.
@@ -113,7 +113,7 @@ const SDIFFSTORE: Entry = Entry::new("sdiffstore", -3, Group::Set, "1.0.0")
 
 command! {
     /// SUNIONSTORE, SINTERSTORE, SDIFFSTORE.
-    write 94 long: SCombineStore [to, keys] { to: Bytes, keys: Vec<Bytes>, by: Combination }
+    write 94 since SECOND long: SCombineStore [to, keys] { to: Bytes, keys: Vec<Bytes>, by: Combination }
 }
 
 fn store(args: &Args<'_>, by: Combination) -> Result<Parsed, Reply> {
@@ -157,7 +157,7 @@ const SINTERCARD: Entry = Entry::new("sintercard", -3, Group::Set, "7.0.0")
 
 command! {
     /// SINTERCARD.
-    read 97: SInterCard [keys] {
+    read 97 since SECOND: SInterCard [keys] {
         keys: Vec<Bytes>,
         /// Not to count further; 0: all.
         limit: u64,

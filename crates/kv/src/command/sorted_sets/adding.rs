@@ -32,7 +32,7 @@ const ZINCRBY: Entry = Entry::new("zincrby", 4, Group::SortedSet, "1.2.0")
 
 command! {
     /// ZADD, ZINCRBY.
-    write 40: ZAdd [key] {
+    write 40 since SECOND: ZAdd [key] {
         key: Bytes,
         /// Which members get a score: only new members, only existing ones, or all.
         condition: Condition,

@@ -65,7 +65,7 @@ const ZDIFF: Entry = Entry::new("zdiff", -3, Group::SortedSet, "6.2.0")
 
 command! {
     /// ZUNION, ZINTER, ZDIFF.
-    read 48: ZCombine [keys] {
+    read 48 since SECOND: ZCombine [keys] {
         keys: Vec<Bytes>,
         merge: Merge,
         /// Whether the scores are wanted, too.
@@ -107,7 +107,7 @@ const ZINTERCARD: Entry = Entry::new("zintercard", -3, Group::SortedSet, "7.0.0"
 
 command! {
     /// ZINTERCARD.
-    read 49: ZInterCard [keys] {
+    read 49 since SECOND: ZInterCard [keys] {
         keys: Vec<Bytes>,
         /// Not to count further; 0: all.
         limit: u64,
@@ -159,7 +159,7 @@ const ZDIFFSTORE: Entry = Entry::new("zdiffstore", -4, Group::SortedSet, "6.2.0"
 
 command! {
     /// ZUNIONSTORE, ZINTERSTORE, ZDIFFSTORE.
-    write 46 long: ZCombineStore [to, keys] { to: Bytes, keys: Vec<Bytes>, merge: Merge }
+    write 46 since SECOND long: ZCombineStore [to, keys] { to: Bytes, keys: Vec<Bytes>, merge: Merge }
 }
 
 impl WriteCommand for ZCombineStore {
@@ -184,7 +184,7 @@ impl WriteCommand for ZCombineStore {
 
 command! {
     /// A command of this file with options that are no good. Redis looks at the keys first.
-    read 50: ZRefused [keys] {
+    read 50 since SECOND: ZRefused [keys] {
         keys: Vec<Bytes>,
         /// The error, unless one of the keys has another kind of value.
         refusal: Reply,

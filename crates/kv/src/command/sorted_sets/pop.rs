@@ -41,7 +41,7 @@ const ZPOPMAX: Entry = Entry::new("zpopmax", -2, Group::SortedSet, "5.0.0")
 
 command! {
     /// ZPOPMIN, ZPOPMAX.
-    write 43: ZPop [key] {
+    write 43 since SECOND: ZPop [key] {
         key: Bytes,
         end: End,
         /// `None`: one, with a flat answer.
@@ -134,7 +134,7 @@ const ZMPOP: Entry = Entry::new("zmpop", -4, Group::SortedSet, "7.0.0")
 
 command! {
     /// ZMPOP.
-    write 44: ZMPop [keys] { keys: Vec<Bytes>, end: End, count: u64 }
+    write 44 since SECOND: ZMPop [keys] { keys: Vec<Bytes>, end: End, count: u64 }
 }
 
 fn pop_first(args: &Args<'_>) -> Result<Parsed, Reply> {

@@ -81,7 +81,7 @@ const ZREVRANGEBYLEX: Entry = Entry::new("zrevrangebylex", -4, Group::SortedSet,
 
 command! {
     /// ZRANGE, ZREVRANGE, ZRANGEBYSCORE, ZREVRANGEBYSCORE, ZRANGEBYLEX, ZREVRANGEBYLEX.
-    read 40: ZRange [key] {
+    read 40 since SECOND: ZRange [key] {
         key: Bytes,
         selection: Selection,
         /// Whether the scores are wanted, too.
@@ -130,7 +130,7 @@ const ZRANGESTORE: Entry = Entry::new("zrangestore", -5, Group::SortedSet, "6.2.
 
 command! {
     /// ZRANGESTORE.
-    write 41 long: ZRangeStore [to, from] { to: Bytes, from: Bytes, selection: Selection }
+    write 41 since SECOND long: ZRangeStore [to, from] { to: Bytes, from: Bytes, selection: Selection }
 }
 
 impl WriteCommand for ZRangeStore {

@@ -34,7 +34,7 @@ const ZLEXCOUNT: Entry = Entry::new("zlexcount", 4, Group::SortedSet, "2.8.9")
 
 command! {
     /// ZCOUNT, ZLEXCOUNT.
-    read 41: ZCount [key] { key: Bytes, range: Range }
+    read 41 since SECOND: ZCount [key] { key: Bytes, range: Range }
 }
 
 fn count(args: &Args<'_>, by: By) -> Result<Parsed, Reply> {
@@ -81,7 +81,7 @@ const ZREMRANGEBYLEX: Entry = Entry::new("zremrangebylex", 4, Group::SortedSet, 
 
 command! {
     /// ZREMRANGEBYRANK, ZREMRANGEBYSCORE, ZREMRANGEBYLEX.
-    write 42: ZRemRange [key] { key: Bytes, range: Range }
+    write 42 since SECOND: ZRemRange [key] { key: Bytes, range: Range }
 }
 
 fn remove(args: &Args<'_>, by: By) -> Result<Parsed, Reply> {

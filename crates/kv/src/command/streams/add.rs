@@ -28,7 +28,7 @@ pub(super) const XADD: Entry = Entry::new("xadd", -5, Group::Stream, "5.0.0")
 
 command! {
     /// XADD.
-    write 110: XAdd [key] {
+    write 110 since SECOND: XAdd [key] {
         key: Bytes,
         id: NewId,
         pairs: Vec<(Bytes, Bytes)>,
@@ -215,7 +215,7 @@ pub(super) const XTRIM: Entry = Entry::new("xtrim", -4, Group::Stream, "5.0.0")
 
 command! {
     /// XTRIM.
-    write 111: XTrim [key] { key: Bytes, trim: Trim }
+    write 111 since SECOND: XTrim [key] { key: Bytes, trim: Trim }
 }
 
 fn trim(args: &Args<'_>) -> Result<Parsed, Reply> {
@@ -266,7 +266,7 @@ pub(super) const XDEL: Entry = Entry::new("xdel", -3, Group::Stream, "5.0.0")
 
 command! {
     /// XDEL.
-    write 112: XDel [key] { key: Bytes, ids: Vec<Id> }
+    write 112 since SECOND: XDel [key] { key: Bytes, ids: Vec<Id> }
 }
 
 impl WriteCommand for XDel {
@@ -297,7 +297,7 @@ pub(super) const XSETID: Entry = Entry::new("xsetid", -3, Group::Stream, "5.0.0"
 
 command! {
     /// XSETID.
-    write 113: XSetId [key] {
+    write 113 since SECOND: XSetId [key] {
         key: Bytes,
         last: Id,
         /// How many entries the stream has ever got.

@@ -63,7 +63,7 @@ pub(super) const XGROUP: Entry = Entry::new("xgroup", -2, Group::Stream, "5.0.0"
 
 command! {
     /// XGROUP but for HELP.
-    write 114: XGroup [key] { key: Bytes, group: Bytes, change: GroupChange }
+    write 114 since SECOND: XGroup [key] { key: Bytes, group: Bytes, change: GroupChange }
 }
 
 /// What XGROUP does.
@@ -252,7 +252,7 @@ pub(super) const XACK: Entry = Entry::new("xack", -4, Group::Stream, "5.0.0")
 
 command! {
     /// XACK.
-    write 116: XAck [key] { key: Bytes, group: Bytes, ids: Vec<Id> }
+    write 116 since SECOND: XAck [key] { key: Bytes, group: Bytes, ids: Vec<Id> }
 }
 
 impl WriteCommand for XAck {
@@ -276,7 +276,7 @@ impl WriteCommand for XAck {
 
 command! {
     /// One of two ready answers, for arguments that Redis refuses once it has found the group.
-    read 113: IfGroup [key] {
+    read 113 since SECOND: IfGroup [key] {
         key: Bytes,
         group: Bytes,
         /// The answer if the group exists.

@@ -29,7 +29,7 @@ pub(super) const XPENDING: Entry = Entry::new("xpending", -3, Group::Stream, "5.
 
 command! {
     /// XPENDING.
-    read 114: XPending [key] { key: Bytes, group: Bytes, filter: Option<Filter> }
+    read 114 since SECOND: XPending [key] { key: Bytes, group: Bytes, filter: Option<Filter> }
 }
 
 /// Which pending entries are wanted.
@@ -169,7 +169,7 @@ pub(super) const XCLAIM: Entry = Entry::new("xclaim", -6, Group::Stream, "5.0.0"
 
 command! {
     /// XCLAIM.
-    write 117: XClaim [key] {
+    write 117 since SECOND: XClaim [key] {
         key: Bytes,
         group: Bytes,
         consumer: Bytes,
@@ -308,7 +308,7 @@ pub(super) const XAUTOCLAIM: Entry = Entry::new("xautoclaim", -6, Group::Stream,
 
 command! {
     /// XAUTOCLAIM.
-    write 118: XAutoClaim [key] {
+    write 118 since SECOND: XAutoClaim [key] {
         key: Bytes,
         group: Bytes,
         consumer: Bytes,

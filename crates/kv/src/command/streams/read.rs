@@ -24,7 +24,7 @@ pub(super) const XLEN: Entry = Entry::new("xlen", 2, Group::Stream, "5.0.0")
 
 command! {
     /// XLEN.
-    read 110: XLen [key] { key: Bytes }
+    read 110 since SECOND: XLen [key] { key: Bytes }
 }
 
 impl ReadCommand for XLen {
@@ -55,7 +55,7 @@ pub(super) const XREVRANGE: Entry = Entry::new("xrevrange", -4, Group::Stream, "
 
 command! {
     /// XRANGE, XREVRANGE.
-    read 111: XRange [key] {
+    read 111 since SECOND: XRange [key] {
         key: Bytes,
         first: Id,
         last: Id,
@@ -146,7 +146,7 @@ pub(super) const XREAD: Entry = Entry::new("xread", -4, Group::Stream, "5.0.0")
 
 command! {
     /// XREAD.
-    read 112: XRead [streams] {
+    read 112 since SECOND: XRead [streams] {
         streams: Vec<(Bytes, After)>,
         /// Entries of each stream at most.
         count: Option<u64>,

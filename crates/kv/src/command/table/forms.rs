@@ -2,6 +2,8 @@
 
 use std::sync::LazyLock;
 
+use kontiki_types::Level;
+
 use super::index::same;
 use super::{CommandId, Entry, Flag};
 use crate::command::TABLES;
@@ -29,6 +31,16 @@ pub(crate) fn write(tag: u8) -> Option<TakeWrite> {
         Take::Write(take) => Some(take),
         Take::Read(_) => None,
     }
+}
+
+/// Returns the level that the read with this tag declares.
+pub(crate) fn read_level(tag: u8) -> Level {
+    FORMS[0][usize::from(tag)].map_or(Level::NEWEST, |form| form.level)
+}
+
+/// Returns the level that the write with this tag declares.
+pub(crate) fn write_level(tag: u8) -> Level {
+    FORMS[1][usize::from(tag)].map_or(Level::NEWEST, |form| form.level)
 }
 
 /// Whether the write with this tag goes through all values of its keys.

@@ -127,7 +127,7 @@ fn a_name_that_is_taken_twice_is_found() {
 fn a_tag_that_is_taken_twice_is_found() {
     command! {
         /// Has the tag of APPEND.
-        write 7: Intruder [key] { key: Bytes }
+        write 7 since FIRST: Intruder [key] { key: Bytes }
     }
     impl WriteCommand for Intruder {
         fn execute(&self, _: &mut dyn crate::AccessMut) -> Result<Reply, Reply> {

@@ -118,17 +118,17 @@ impl Field for Home {
 
 command! {
     /// ACL SETUSER. Passwords are there by their sums only.
-    write 180: ChangeUser [home] { home: Home, name: Bytes, words: Vec<Bytes> }
+    write 180 since SECOND: ChangeUser [home] { home: Home, name: Bytes, words: Vec<Bytes> }
 }
 
 command! {
     /// ACL DELUSER.
-    write 181: DeleteUsers [home] { home: Home, names: Vec<Bytes> }
+    write 181 since SECOND: DeleteUsers [home] { home: Home, names: Vec<Bytes> }
 }
 
 command! {
     /// The users as they are.
-    read 180: AllUsers [home] { home: Home }
+    read 180 since SECOND: AllUsers [home] { home: Home }
 }
 
 /// The users besides `default`, at some moment.
