@@ -17,6 +17,7 @@ use crate::awaited::Awaited;
 use crate::collection::pages::Home;
 use crate::events::Events;
 use crate::expiring::Expiring;
+use crate::expiry::ExpiryCursor;
 use crate::joints::Joints;
 use crate::layout::{self, Header};
 use crate::ledger::{Ledger, Tables};
@@ -68,6 +69,7 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) has_other_slots: bool,
     /// How far the pages of a deleted collection are collected.
     pub(crate) collected: &'a mut Collected,
+    pub(crate) expiry_cursor: &'a mut ExpiryCursor,
     /// What the row says whose collection [`AccessMut::borrow`] has lent.
     pub(crate) lent: Option<Header>,
     /// What that key takes.
@@ -300,6 +302,7 @@ impl<S: Store> Batch<'_, S> {
         if !PageKey::is_one(key) {
             slots.due_sums.add(&row, (slot, incarnation), Expiring::one(due.0), is_live);
         }
+        self.expiry_cursor.note_insert(&row);
         self.overlay.put(row, Bytes::new());
     }
 

@@ -6,6 +6,7 @@
 //! collections that are over. Both are functions of the log alone, so that versions
 //! and key counts are the same on every replica.
 
+use bytes::Bytes;
 use kontiki_types::LogTime;
 
 use crate::batch::Batch;
@@ -28,15 +29,44 @@ const PAGES_PER_KEY: usize = 4;
 /// More pages than these would hold up the entries behind: collecting so many takes a millisecond or two.
 const PAGES_MAX: usize = 256;
 
+/// The resume position among due-index rows that have the same expiry.
+///
+/// Without it, each entry would step over the tombstones of all keys that expired at the same millisecond, which
+/// makes mass expiry quadratic in an LSM engine. It is only a cache: a scan from the start finds the same rows.
+///
+/// Invariant: the index has no row up to and including `deleted` with that row's generation and expiry.
+#[derive(Debug, Default)]
+pub(crate) struct ExpiryCursor {
+    deleted: Option<Bytes>,
+}
+
+impl ExpiryCursor {
+    /// Returns where to scan for the rows that start with `prefix`, a generation and an expiry.
+    fn resume(&self, prefix: Vec<u8>) -> Vec<u8> {
+        match &self.deleted {
+            Some(row) if row.starts_with(&prefix) => layout::behind(row),
+            _ => prefix,
+        }
+    }
+
+    /// Resets the cursor if `row` is inserted into the range that it skips.
+    pub(crate) fn note_insert(&mut self, row: &Bytes) {
+        self.deleted.take_if(|deleted| row <= deleted);
+    }
+}
+
 impl<S: Store> Batch<'_, S> {
     /// Deletes up to `most` keys that are due by the log time.
     pub(crate) fn expire(&mut self, most: usize) -> Result<(), MachineError> {
         let mut left = most;
         let mut behind = None;
+        // The cursor must not pass a row that stays: one that is skipped, or the end-of-life row of a collection,
+        // which is inserted at the log time and is missing from the rows that were already read.
+        let (mut has_skipped, mut has_inserted) = (false, false);
         while *self.next_due <= self.tables.log_time.0 && left > 0 {
             let now = self.tables.log_time.0;
             let (from, to) = layout::due_between(self.tables.generation, *self.next_due, now);
-            let from = behind.take().unwrap_or(from);
+            let from = behind.take().unwrap_or_else(|| self.expiry_cursor.resume(from));
             let merged = Merged { store: self.store, overlay: self.overlay };
             let wanted = left;
             let rows = merged.range(&from, &to, wanted)?;
@@ -48,10 +78,15 @@ impl<S: Store> Batch<'_, S> {
                 if left == 0 {
                     return Ok(());
                 }
+                let may_pass_row = has_skipped || has_inserted && due.due == now;
+                let cursor = (!may_pass_row).then(|| row.clone());
+                let previous = std::mem::replace(&mut self.expiry_cursor.deleted, cursor);
                 let live = self.tables.slots.get(due.slot).incarnation;
                 if self.is_frozen(due.slot) || due.incarnation > live {
                     // Frozen, or not here yet. It is looked at again when that has changed.
                     behind = Some(layout::behind(&row));
+                    has_skipped = true;
+                    self.expiry_cursor.deleted = None;
                     continue;
                 }
                 // A key of a slot that has left since does not count: how many of those are still
@@ -60,13 +95,15 @@ impl<S: Store> Batch<'_, S> {
                     let pages = PAGES_MAX.min(left * PAGES_PER_KEY);
                     let collected = self.collect_pages(&due, pages)?;
                     if collected == pages {
-                        // There may be more.
+                        // There may be more, and the row stays.
+                        self.expiry_cursor.deleted = previous;
                         return Ok(());
                     }
                     left -= collected / PAGES_PER_KEY;
                 } else if live == due.incarnation {
                     let home = self.home(due.slot, &due.key);
                     leaves_pages |= home.is_some();
+                    has_inserted |= leaves_pages;
                     self.remove_row(&due.key, Some(LogTime(due.due)), home);
                     self.tell(EventClass::Expired, "expired", &due.key);
                     *self.expired += 1;

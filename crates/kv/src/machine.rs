@@ -23,7 +23,7 @@ use crate::clients::{Kept, RETRY_WINDOW_MAX_MS, Record};
 use crate::command::{Read, Write, no_steward};
 use crate::databases;
 use crate::events::Events;
-use crate::expiry::{self, first_due};
+use crate::expiry::{self, ExpiryCursor, first_due};
 use crate::hash::hash64;
 use crate::joints::Joints;
 use crate::layout::{self, read_level};
@@ -34,7 +34,6 @@ use crate::overlay::{Merged, Overlay, Stored};
 use crate::page_key::PageKey;
 use crate::position::ScanPosition;
 use crate::query::View;
-use crate::scan::Walk;
 use crate::steward::{Closed, first_closed};
 use crate::tallies::Tallies;
 use crate::{
@@ -65,6 +64,9 @@ pub struct Machine<S> {
     litter: Litter,
     /// How far the pages of a deleted collection are collected.
     collected: Collected,
+    expiry_cursor: ExpiryCursor,
+    /// See [`Machine::effective_scripts`].
+    effective_scripts: Vec<Index>,
     /// No row of the due index is earlier; `u64::MAX` if there is none.
     next_due: u64,
     /// Empty between calls, as is `changes`.
@@ -122,6 +124,8 @@ impl<S: Store> Machine<S> {
             ledger,
             litter,
             collected: None,
+            expiry_cursor: ExpiryCursor::default(),
+            effective_scripts: Vec::new(),
             next_due,
             overlay: Overlay::default(),
             changes: WriteSet::new(),
@@ -218,6 +222,7 @@ impl<S: Store> Machine<S> {
         entries: &[(LogId, Option<Bytes>)],
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
+        self.effective_scripts.clear();
         let Some((last, _)) = entries.last() else { return Ok(()) };
         let known = outcomes.len();
         let most = litter::PER_COMMIT + litter::PER_ENTRY * entries.len();
@@ -446,19 +451,6 @@ impl<S: Store> Machine<S> {
 
     pub(crate) fn tables_mut(&mut self) -> &mut Tables {
         &mut self.tables
-    }
-
-    /// Number of live keys.
-    pub(crate) fn live_keys(&self) -> Result<u64, MachineError> {
-        let walk = Walk {
-            rows: Stored(&self.store),
-            slots: &self.tables.slots,
-            now: self.tables.log_time,
-            generation: self.tables.generation,
-            next_due: self.next_due,
-            database: 0,
-        };
-        walk.len_of_all()
     }
 
     /// The rows as of the entry at hand.
@@ -769,6 +761,7 @@ impl<S: Store> Machine<S> {
             events: &mut self.events,
             has_other_slots: false,
             collected: &mut self.collected,
+            expiry_cursor: &mut self.expiry_cursor,
             lent: None,
             lent_size: None,
             failed: Cell::new(None),

@@ -184,15 +184,6 @@ impl<R: Rows> Walk<'_, R> {
         Ok(self.counted(self.slots.keys(), None)?.saturating_sub(overdue))
     }
 
-    /// Number of live keys of all databases.
-    pub(crate) fn len_of_all(&self) -> Result<u64, MachineError> {
-        let mut overdue = 0;
-        if self.next_due <= self.now.0 {
-            self.each_due(|_, _| overdue += 1)?;
-        }
-        Ok(self.slots.keys().saturating_sub(overdue))
-    }
-
     /// Number of live keys in `slots`, which are in order.
     pub(crate) fn count_in(&self, slots: &[Slot]) -> Result<u64, MachineError> {
         let mut overdue = 0;

@@ -16,22 +16,14 @@ pub(super) const PER_COMMIT: usize = 64;
 const AT_ONCE: usize = 4096;
 
 impl<S: Store> Machine<S> {
-    /// How many live keys there are, as of the last apply.
+    /// Returns the key counts as of the last apply. An expired key counts until its row is deleted, as in Redis'
+    /// `INFO`: drivers call this after every apply, so it must not scan a backlog of expired keys.
     ///
     /// # Errors
     /// [`MachineError`].
     pub fn key_counts(&self) -> Result<KeyCounts, MachineError> {
-        let keys = self.live_keys()?;
         let slots = &self.tables().slots;
-        let sums = &slots.due_sums;
-        // Due keys whose rows are still there are no live ones.
-        let due = slots.keys().saturating_sub(keys);
-        // What is due counts with a time to live of about 0.
-        let now = u128::from(self.log_time().0) * u128::from(due);
-        let expiring = sums.live().map(|all| Expiring {
-            keys: all.keys.saturating_sub(due),
-            due_sum: all.due_sum.saturating_sub(now),
-        });
+        let (keys, expiring) = (slots.keys(), slots.due_sums.live());
         let others = databases::count(&Stored(self.store()), slots, None)?;
         Ok(KeyCounts { keys, expiring, others, size: self.size().unwrap_or_default() })
     }

@@ -10,6 +10,12 @@ use crate::steward::{Closed, first_closed};
 use crate::{Access as _, MachineError, Outcome, Rehearsed, Run, Store, Verdict, WriteRequest};
 
 impl<S: Store> Machine<S> {
+    /// Returns the indexes of the script entries that took effect in the last [`Machine::apply`]. An entry that was
+    /// answered from completion records is not among them, although its verdicts are [`Verdict::Done`].
+    pub fn effective_scripts(&self) -> &[Index] {
+        &self.effective_scripts
+    }
+
     /// Carries out all writes, or none. All are answered.
     pub(super) fn rehearsed(
         &mut self,
@@ -25,6 +31,9 @@ impl<S: Store> Machine<S> {
         }
         let holds = refusals.iter().all(Option::is_none)
             && (self.holds(index, &rehearsed)? || planted(Plant::ScriptOverOldState));
+        if holds {
+            self.effective_scripts.push(index);
+        }
         for (run, refusal) in rehearsed.runs.into_iter().zip(refusals) {
             let Run { client, seq, slot, .. } = run;
             let verdict = match refusal {

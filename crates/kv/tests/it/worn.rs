@@ -10,9 +10,9 @@ use bytes::Bytes;
 use kontiki_kv::{
     Machine, MemStore, MemView, Proposal, Row, Store, StoreError, Weighed, Weighing, WriteSet,
 };
-use kontiki_types::{Index, LogId, SLOTS, Slot, Term};
+use kontiki_types::{Index, LogId, LogTime, SLOTS, Slot, Term};
 
-use crate::group::Write;
+use crate::group::{Group, Write};
 
 const KEYS: u64 = 2000;
 
@@ -110,4 +110,50 @@ fn what_was_deleted_is_not_stepped_over_and_neighbours_are_read_together() {
         assert!(count <= 9 * steps, "{count} readings in {steps} steps");
         assert_eq!(machine.dead_rows().unwrap(), 0);
     }
+}
+
+#[test]
+fn mass_expiry_does_not_rescan_the_keys_that_it_has_deleted() {
+    const EXPIRING: u64 = 5000;
+    let reads = Arc::new(Reads::default());
+    let store = Worn { reads: Arc::clone(&reads), ..Worn::default() };
+    let mut machine = Machine::open(store).unwrap();
+    let set = |number| Write::new(number, 1, &format!("SET key:{number} value PXAT 100"));
+    apply(&mut machine, (0..EXPIRING).map(|number| set(number).proposal()));
+    let mut client = EXPIRING;
+    while machine.next_due().is_some() {
+        client += 1;
+        reads.take();
+        let write = Write::new(client, 1, "SET other value").at(200).proposal();
+        apply(&mut machine, [Proposal::tick(LogTime(200)), write].into_iter());
+        machine.key_counts().unwrap();
+        let (count, deleted) = reads.take();
+        assert!(count < 8 && deleted == 0, "{count} range reads over {deleted} tombstones");
+    }
+    assert_eq!((machine.expired(), machine.key_counts().unwrap().keys), (EXPIRING, 1));
+}
+
+/// The position from which expiry resumes is lost at a restart, so it must not change what is deleted.
+#[test]
+fn expiry_deletes_the_same_rows_with_and_without_restarts() {
+    let elements = vec!["x".repeat(1000); 40].join(" ");
+    let mut group = Group::new();
+    for number in 0..200 {
+        match number % 10 {
+            0 => group.run(&format!("RPUSH key:{number} {elements}")),
+            _ => group.run(&format!("SET key:{number} value")),
+        };
+        group.run(&format!("PEXPIREAT key:{number} 100"));
+    }
+    let mut restarted = Group::over(group.machine.store().clone());
+    for client in 0..100 {
+        // Rows are inserted behind the cursor only while the log time stays at the expiry.
+        let request = if client % 3 == 0 { "SET new value PXAT 100" } else { "SET other value" };
+        let write = Write::new(client, 1, request).at(100).proposal();
+        group.write(write.clone());
+        restarted.write(write);
+        assert_eq!((group.hash(), group.rows()), (restarted.hash(), restarted.rows()));
+        restarted.machine = restarted.reopened();
+    }
+    assert_eq!(group.machine.next_due(), None);
 }
