@@ -41,7 +41,15 @@ use layer::{Change, Layer, Seen};
 pub trait Base {
     /// Lets `look` see the state, with the entry that was applied last. Returns whether there is one.
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool;
+
+    /// Returns whether the store exceeds `maxmemory` and cannot evict, so that commands which need memory fail.
+    fn is_full(&self) -> bool {
+        false
+    }
 }
+
+/// The reply to a command that needs memory in a full store.
+const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 /// What runs scripts.
 pub trait Interpreter {
@@ -81,6 +89,12 @@ pub trait Interpreter {
     /// The function that has run longest, of those that have run for long.
     fn running(&mut self) -> Option<Running> {
         None
+    }
+
+    /// Ends one write of a batch. Unless `is_final`, the write will be executed again, and the side effects that
+    /// the interpreter has buffered for it must be dropped.
+    fn end_write(&mut self, is_final: bool) {
+        let _ = is_final;
     }
 }
 
@@ -163,9 +177,11 @@ pub struct Rehearsal<'a> {
     /// The answer to the one at hand, of which nothing is to take effect.
     cancelled: Option<Reply>,
     runs: Vec<Run>,
-    /// Whether a full store has no room for what the writes have come to.
+    /// Whether a full store would have refused one of the accepted writes.
     needs_memory: bool,
-    /// Whether that does not matter for the one at hand.
+    /// The same for the current write.
+    write_needs_memory: bool,
+    /// Whether the running script is exempt from `maxmemory`: by its flags, or because it has already written.
     ignores_limit: bool,
     /// See [`Access::choose`].
     database: Cell<Option<u8>>,
@@ -196,6 +212,7 @@ impl<'a> Rehearsal<'a> {
             cancelled: None,
             runs: Vec::new(),
             needs_memory: false,
+            write_needs_memory: false,
             ignores_limit: false,
             database: Cell::new(None),
             home: Slot::default(),
@@ -216,8 +233,23 @@ impl<'a> Rehearsal<'a> {
         write: &Write,
         bytes_max: usize,
     ) -> Result<usize, Spoiled> {
+        let result = self.execute(request, write, bytes_max);
+        let is_retried = |run: &Run| Lacked::read(&run.reply).is_some();
+        let is_final = result.is_ok() && !self.runs.last().is_some_and(is_retried);
+        if let Some(interpreter) = &mut self.interpreter {
+            interpreter.end_write(is_final);
+        }
+        result
+    }
+
+    fn execute(
+        &mut self,
+        request: &WriteRequest,
+        write: &Write,
+        bytes_max: usize,
+    ) -> Result<usize, Spoiled> {
         self.said.clear();
-        self.ignores_limit = false;
+        self.write_needs_memory = false;
         self.home = request.slot;
         let decision = match write {
             Write::Joint { step } => step.rehearsed(),
@@ -234,7 +266,7 @@ impl<'a> Rehearsal<'a> {
         let mut reply = match (write, write.data::<ExecScripts>()) {
             (Write::Exec { watched, commands }, _)
             | (_, Some(ExecScripts { watched, commands })) => self.exec(watched, commands),
-            _ => self.write(write),
+            _ => self.top_level(write),
         };
         let mut commands = std::mem::take(&mut self.commands);
         let mut changes = std::mem::take(&mut self.changes);
@@ -273,7 +305,7 @@ impl<'a> Rehearsal<'a> {
         } else {
             return Err(Spoiled::NotAlone);
         }
-        self.needs_memory |= !self.ignores_limit && run.commands.iter().any(Write::needs_memory);
+        self.needs_memory |= self.write_needs_memory;
         self.runs.push(run);
         Ok(bytes)
     }
@@ -293,6 +325,25 @@ impl<'a> Rehearsal<'a> {
     /// Has what is carried out now take effect also where the store is full.
     pub fn ignore_limit(&mut self) {
         self.ignores_limit = true;
+    }
+
+    /// Checks `maxmemory` once for a whole script, before it starts. Redis does so for functions and for scripts
+    /// with a shebang, unless they have the flag `no-writes` or `allow-oom`.
+    ///
+    /// # Errors
+    /// The `OOM` reply if the store is full. The script and its transaction are aborted.
+    pub fn require_memory(&mut self) -> Result<(), Reply> {
+        self.check_memory().inspect_err(|refusal| self.cancel(refusal.clone()))?;
+        self.ignores_limit = true;
+        Ok(())
+    }
+
+    fn check_memory(&mut self) -> Result<(), Reply> {
+        if self.base.is_full() {
+            return Err(error::fixed(OUT_OF_MEMORY));
+        }
+        self.write_needs_memory = true;
+        Ok(())
     }
 
     /// Publishes a message if what is carried out now takes effect.
@@ -349,12 +400,35 @@ impl<'a> Rehearsal<'a> {
         unserved.flatten().is_none()
     }
 
-    /// Carries out a command of a script, or of a transaction with scripts.
+    /// Executes a command of a script.
+    ///
+    /// As in Redis, a full store refuses only the first write command of a script. Once the script has written it
+    /// may finish, so that a worker can pop a job and then update its counters.
     pub fn carry_out(&mut self, command: &Parsed) -> Reply {
-        match command {
-            Parsed::Read(read) => read.execute(self),
-            Parsed::Write(write) => self.write(write),
+        let write = match command {
+            Parsed::Read(read) => return read.execute(self),
+            Parsed::Write(write) => write,
+        };
+        if !self.ignores_limit
+            && write.needs_memory()
+            && let Err(refusal) = self.check_memory()
+        {
+            return refusal;
         }
+        self.ignores_limit = true;
+        self.write(write)
+    }
+
+    /// Executes a write that the client itself has sent, alone or in a transaction.
+    fn top_level(&mut self, write: &Write) -> Reply {
+        if write.needs_memory()
+            && let Err(refusal) = self.require_memory()
+        {
+            return refusal;
+        }
+        // Each script of a transaction starts without an exemption.
+        self.ignores_limit = false;
+        self.write(write)
     }
 
     fn write(&mut self, write: &Write) -> Reply {
@@ -464,10 +538,26 @@ impl<'a> Rehearsal<'a> {
     }
 
     fn exec(&mut self, watched: &[(Bytes, u64)], commands: &[Parsed]) -> Reply {
-        if watched.iter().any(|(key, version)| self.version(key) != *version) {
+        if watched.iter().any(|(key, version)| self.is_modified(key, *version)) {
             return Reply::NilArray;
         }
-        Reply::Array(commands.iter().map(|command| self.carry_out(command)).collect())
+        let replies = commands.iter().map(|command| match command {
+            Parsed::Read(read) => read.execute(self),
+            Parsed::Write(write) => self.top_level(write),
+        });
+        Reply::Array(replies.collect())
+    }
+
+    /// Returns whether a watched key was modified since it had `version`.
+    fn is_modified(&self, key: &[u8], version: u64) -> bool {
+        // Writes earlier in this batch are not applied yet, so the key's version does not show them.
+        if self.settled.has_changed(key) {
+            return true;
+        }
+        // Replicas check locks and slot ownership only for the keys in the read set. A key that a cross-group
+        // transaction has locked keeps its old version even after that transaction was acknowledged.
+        self.exists(key);
+        self.version(key) != version
     }
 
     /// Reads the applied state. What was read before must still be as it was.
@@ -490,15 +580,26 @@ impl<'a> Rehearsal<'a> {
         found
     }
 
-    /// The key as the applied state has it.
+    /// Returns the key's record in the applied state, and adds the key to the read set.
     fn seen(&self, key: &[u8]) -> Option<Record> {
+        self.read(key, true)?.record
+    }
+
+    /// Returns whether the key is live in the applied state, and adds it to the read set. Reads no pages.
+    fn exists(&self, key: &[u8]) -> bool {
+        self.read(key, false).is_some_and(|seen| seen.version.is_some())
+    }
+
+    fn read(&self, key: &[u8], loads_value: bool) -> Option<Seen> {
         if let Some(record) = self.foreign.get(key) {
-            return record.clone().filter(|record| record.expires.is_none_or(|at| at > self.now));
+            let record =
+                record.clone().filter(|record| record.expires.is_none_or(|at| at > self.now));
+            return Some(Seen { version: record.as_ref().map(|record| record.version), record });
         }
         let known = |reads: &layer::Reads| reads.keys.get(key).cloned();
         let known = known(&self.reads.borrow()).or_else(|| known(&self.settled.reads));
-        if let Some(seen) = known {
-            return seen.record;
+        if let Some(seen) = known.filter(|seen| !loads_value || seen.is_loaded()) {
+            return Some(seen);
         }
         let slot = Slot::of(key);
         if slot != self.home && !LASTING.iter().any(|own| **own == key[..]) && !self.serves(slot) {
@@ -506,11 +607,16 @@ impl<'a> Rehearsal<'a> {
             self.lacked.borrow_mut().keys.insert(Bytes::copy_from_slice(key));
             return None;
         }
-        let record = self.look(|state| live(state, key, self.now))?;
-        let seen = Seen { version: record.as_ref().map(|record| record.version), record };
-        let record = seen.record.clone();
-        self.reads.borrow_mut().keys.insert(Bytes::copy_from_slice(key), seen);
-        record
+        let seen = self.look(|state| {
+            let record = live(state, key, self.now);
+            let version = record.as_ref().map(|record| record.version);
+            let record = record.filter(|_| loads_value);
+            // The value is kept while entries are applied, which may replace its pages.
+            record.iter().for_each(|record| record.value.read_all());
+            Seen { version, record }
+        })?;
+        self.reads.borrow_mut().keys.insert(Bytes::copy_from_slice(key), seen.clone());
+        Some(seen)
     }
 
     /// What has become of a key, if anything has.
@@ -547,10 +653,7 @@ impl Rehearsal<'_> {
 
 /// The record of a key that is live at `now`, which the log time may not have reached.
 fn live(state: &dyn Access, key: &[u8], now: LogTime) -> Option<Record> {
-    let record = state.get(key).filter(|record| record.expires.is_none_or(|expires| expires > now));
-    // It is kept while entries are applied.
-    record.iter().for_each(|record| record.value.read_all());
-    record
+    state.get(key).filter(|record| record.expires.is_none_or(|expires| expires > now))
 }
 
 impl Access for Rehearsal<'_> {
@@ -609,7 +712,7 @@ impl Access for Rehearsal<'_> {
     fn len(&self) -> u64 {
         self.needs_all();
         let is_cleared = self.changes.is_cleared;
-        let was_live = |key: &Bytes| !is_cleared && self.seen(key).is_some();
+        let was_live = |key: &Bytes| !is_cleared && self.exists(key);
         let all =
             if is_cleared { 0 } else { self.look_here(|state| state.len()).unwrap_or_default() };
         self.changes.keys().filter(|key| self.is_here(key)).fold(all, |all, key| {
@@ -679,7 +782,8 @@ impl AccessMut for Rehearsal<'_> {
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        let is_live = self.get(key).is_some();
+        let is_changed = self.changes.has_changed(key) || self.settled.has_changed(key);
+        let is_live = if is_changed { self.get(key).is_some() } else { self.exists(key) };
         if is_live {
             self.changes.set(key, Change::Delete);
         }

@@ -161,6 +161,8 @@ impl Engine {
         }
         if function.is("allow-oom") {
             rehearsal.ignore_limit();
+        } else if !only_reads {
+            rehearsal.require_memory()?;
         }
         self.make_room()?;
         let task = Task {

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use kontiki_kv::sha1_hex;
 use kontiki_kv::table::CommandId;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
-use tracing::{debug, info, warn};
 
 use crate::Watch;
 use crate::call::{Calls, words};
@@ -48,7 +47,8 @@ fn redis(lua: &Lua, calls: &Calls) -> Result<Table> {
         _ => Err(refuse("ERR wrong number of arguments")),
     };
     redis.raw_set("sha1hex", lua.create_function(sum)?)?;
-    redis.raw_set("log", lua.create_function(|_, args: MultiValue| log(&args))?)?;
+    let watch = Rc::clone(&calls.watch);
+    redis.raw_set("log", lua.create_function(move |_, args: MultiValue| log(&watch, &args))?)?;
     let protocol = Rc::clone(&calls.protocol);
     let set = move |_: &Lua, args: MultiValue| {
         if args.len() != 1 {
@@ -98,7 +98,7 @@ fn whole(value: Option<&Value>) -> Option<i64> {
 }
 
 /// Writes to the log of the node.
-fn log(args: &MultiValue) -> Result<()> {
+fn log(watch: &Watch, args: &MultiValue) -> Result<()> {
     let [level, words @ ..] = args.as_slices().0 else {
         return Err(refuse("ERR redis.log() requires two arguments or more."));
     };
@@ -111,9 +111,7 @@ fn log(args: &MultiValue) -> Result<()> {
     let words: Vec<String> = words.iter().map(Value::to_string).collect::<Result<_>>()?;
     let text = words.join(" ");
     match level {
-        0 | 1 => debug!(target: "script", "{text}"),
-        2 => info!(target: "script", "{text}"),
-        3 => warn!(target: "script", "{text}"),
+        0..=3 => watch.log(level as u8, text),
         _ => return Err(refuse("ERR Invalid debug level.")),
     }
     Ok(())

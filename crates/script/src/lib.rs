@@ -35,7 +35,7 @@ use functions::Functions;
 use shebang::Declared;
 use watch::Watch;
 
-pub use watch::{Control, Stop};
+pub use watch::{Control, Stop, write_log};
 
 /// Compiled scripts that are kept; beyond it all are forgotten.
 const COMPILED_MAX: usize = 1024;
@@ -164,6 +164,8 @@ impl Engine {
         }
         if shebang::ignores_limit(&text) {
             rehearsal.ignore_limit();
+        } else if declared == Declared::MayWrite {
+            rehearsal.require_memory()?;
         }
         let task = Task {
             function: &function,
@@ -280,6 +282,10 @@ impl Interpreter for Engine {
 
     fn running(&mut self) -> Option<Running> {
         self.watch.running()
+    }
+
+    fn end_write(&mut self, is_final: bool) {
+        self.watch.end_write(is_final);
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kontiki_kv::Said;
 use kontiki_kv::command::functions::{Fcall, Running};
 use mlua::{Error, Result};
+use tracing::{debug, info, warn};
 
 /// What whoever has scripts run says of them.
 pub trait Control {
@@ -24,6 +25,16 @@ pub trait Control {
         let _ = (database, words);
     }
 
+    /// Handles a line of `redis.log` with a level from 0 (debug) to 3 (warning). By default it is logged at once.
+    fn log(&mut self, level: u8, text: String) {
+        write_log(level, &text);
+    }
+
+    /// Ends one write of a batch: see [`kontiki_kv::Interpreter::end_write`].
+    fn end_write(&mut self, is_final: bool) {
+        let _ = is_final;
+    }
+
     /// How many clients would hear this message, as far as is known here.
     fn receivers(&mut self, message: &Said) -> usize {
         let _ = message;
@@ -39,6 +50,15 @@ pub trait Control {
     /// The function that has run longest, of those that have run for long.
     fn running(&mut self) -> Option<Running> {
         None
+    }
+}
+
+/// Writes a line of `redis.log` to the node's log.
+pub fn write_log(level: u8, text: &str) {
+    match level {
+        0 | 1 => debug!(target: "script", "{text}"),
+        2 => info!(target: "script", "{text}"),
+        _ => warn!(target: "script", "{text}"),
     }
 }
 
@@ -91,6 +111,14 @@ impl Watch {
 
     pub(crate) fn called(&self, database: u8, words: &[Bytes]) {
         self.control.borrow_mut().called(database, words);
+    }
+
+    pub(crate) fn log(&self, level: u8, text: String) {
+        self.control.borrow_mut().log(level, text);
+    }
+
+    pub(crate) fn end_write(&self, is_final: bool) {
+        self.control.borrow_mut().end_write(is_final);
     }
 
     pub(crate) fn receivers(&self, message: &Said) -> usize {

@@ -14,7 +14,15 @@ use crate::{Access, Record, Value, sha1_hex};
 pub(super) struct Seen {
     /// `None`: it was absent.
     pub(super) version: Option<u64>,
+    /// `None` also if only the existence of the key was read.
     pub(super) record: Option<Record>,
+}
+
+impl Seen {
+    /// Returns whether `record` is known: the key is absent, or its value was loaded.
+    pub(super) fn is_loaded(&self) -> bool {
+        self.version.is_none() || self.record.is_some()
+    }
 }
 
 /// What was read of the applied state.
@@ -72,6 +80,11 @@ impl Layer {
             Some(Change::Delete) => Some(None),
             None => self.is_cleared.then_some(None),
         }
+    }
+
+    /// Returns whether the key was written, deleted or flushed in this layer.
+    pub(super) fn has_changed(&self, key: &[u8]) -> bool {
+        self.is_cleared || self.changes.contains_key(key)
     }
 
     pub(super) fn set(&mut self, key: &[u8], change: Change) {
@@ -151,8 +164,7 @@ impl Layer {
         }
         self.reads.whole |= reads.whole;
         self.reads.versions.extend(reads.versions);
-        for (key, seen) in reads.keys {
-            self.reads.keys.entry(key).or_insert(seen);
-        }
+        // A key that both have read has the same version in both, and the later read may have loaded its value.
+        self.reads.keys.extend(reads.keys);
     }
 }

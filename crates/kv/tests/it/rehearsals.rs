@@ -1,16 +1,17 @@
 //! Writes that are carried out ahead of the log. A "script" here is a list of requests, its arguments.
 
 use bytes::Bytes;
-use kontiki_kv::command::scripts::{Eval, Source};
+use kontiki_kv::command::scripts::{self, Eval, Source};
 use kontiki_kv::command::{self, Parsed, parse};
 use kontiki_kv::{
-    Access, Base, Interpreter, KeyRow, KeyView, Machine, MemStore, Proposal, Rehearsal, Reply,
-    Store, Verdict, rehearse,
+    Access, Base, Interpreter, JointId, JointStep, KeyRow, KeyView, Machine, MemStore, Proposal,
+    Rehearsal, Reply, Store, Verdict, rehearse,
 };
-use kontiki_types::{Index, LogTime, Slot};
+use kontiki_types::{Index, LogTime, Seq, Slot};
 
-use crate::group::{Group, Write, args, bulk, done};
+use crate::group::{Group, WINDOW, Write, args, bulk, done};
 use crate::requests::{FAMILIES, Random, request};
+use crate::slots::Hands;
 
 /// Between the words of a request.
 const SPACE: u8 = 0x1f;
@@ -20,6 +21,19 @@ struct Applied<'a>(&'a Machine<MemStore>);
 impl Base for Applied<'_> {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
         self.0.look(look).is_ok()
+    }
+}
+
+/// The applied state of a store that exceeds `maxmemory`.
+struct Full<'a>(Applied<'a>);
+
+impl Base for Full<'_> {
+    fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
+        self.0.look(look)
+    }
+
+    fn is_full(&self) -> bool {
+        true
     }
 }
 
@@ -59,12 +73,15 @@ fn write(connection: u64, requests: &[&str]) -> Write {
 
 /// The entry for these writes over the state as it is, all of which count.
 fn entry(group: &Group, now: u64, writes: &[Write]) -> Proposal {
+    entry_over(&Applied(&group.machine), now, writes)
+}
+
+fn entry_over(base: &dyn Base, now: u64, writes: &[Write]) -> Proposal {
     let writes: Vec<Bytes> =
         writes.iter().map(|write| write.clone().proposal().to_bytes()).collect();
     // Room for a reply with the longest string, and what goes with it.
     const BYTES_MAX: usize = 16 << 20;
-    let (entry, fates) =
-        rehearse(&Applied(&group.machine), &mut Requests, LogTime(now), BYTES_MAX, &writes);
+    let (entry, fates) = rehearse(base, &mut Requests, LogTime(now), BYTES_MAX, &writes);
     assert!(fates.iter().all(Result::is_ok));
     let proposal = Proposal::decode(&entry.expect("an entry").proposal).unwrap();
     Proposal { stamp: LogTime(now), ..proposal }
@@ -133,6 +150,95 @@ fn each_script_says_for_itself_that_it_ignores_the_limit() {
     assert!(needs_memory(&[&["IGNORE-LIMIT", "SET a 1"], &["SET a 2"]]));
 }
 
+/// Returns an EXEC of `commands` by a client that has watched keys at these versions.
+fn exec(connection: u64, watched: &[(&'static str, u64)], commands: &[command::Write]) -> Write {
+    let watched = watched.iter().map(|&(key, version)| (key.into(), version)).collect();
+    let commands = commands.iter().cloned().map(Parsed::Write).collect();
+    Write::of(connection, 1, Slot::of(b"a"), &scripts::exec(watched, commands))
+}
+
+#[test]
+fn watch_sees_earlier_writes_of_the_same_batch() {
+    for (earlier, aborts) in
+        [("INCR w", true), ("DEL w", true), ("FLUSHALL", true), ("GET w", false), ("INCR b", false)]
+    {
+        let mut group = Group::new();
+        group.run("SET w 1");
+        let watching = exec(2, &[("w", group.version("w"))], &[script(&[args("INCR a")])]);
+        let entry = entry(&group, 0, &[write(1, &[earlier]), watching]);
+        assert_eq!(group.apply(&[entry])[1] == done(Reply::NilArray), aborts, "{earlier}");
+        assert_eq!(group.query("EXISTS a"), Reply::Integer(i64::from(!aborts)), "{earlier}");
+    }
+}
+
+#[test]
+fn watch_waits_for_a_key_that_a_cross_group_write_has_locked() {
+    let mut group = Group { machine: Hands::over(MemStore::new()), log: Vec::new() };
+    group.run("SET w 1");
+    let watching = exec(2, &[("w", group.version("w"))], &[script(&[args("INCR a")])]);
+    let id = JointId { client: watching.request.client, seq: Seq(9) };
+    let step = |connection, step| {
+        let step = command::Write::Joint { step: Box::new(step) };
+        Write::of(connection, 1, Slot::of(b"w"), &step).proposal()
+    };
+    let lock = JointStep::Hold {
+        id,
+        home: Slot::of(b"elsewhere"),
+        deadline: LogTime(WINDOW),
+        keys: vec!["w".into()],
+        unread: Vec::new(),
+        watched: Vec::new(),
+        frees: false,
+        stamp: None,
+    };
+    group.write(step(3, lock));
+    let early = entry(&group, 0, std::slice::from_ref(&watching));
+    assert!(matches!(group.write(early), Verdict::Closed { .. }));
+    assert!(group.machine.effective_scripts().is_empty());
+    let keys = vec![("w".into(), Some(None))];
+    group.write(step(4, JointStep::Release { id, keys, record: None }));
+    assert_eq!(group.write(entry(&group, 0, &[watching])), done(Reply::NilArray));
+}
+
+#[test]
+fn only_the_entry_that_executes_a_script_is_effective() {
+    let mut group = Group::new();
+    let [first, stale] = [1, 2].map(|client| entry(&group, 0, &[write(client, &["INCR a"])]));
+    assert_eq!(
+        group.apply(&[first.clone(), stale, first.clone()]),
+        [numbers([1]), Verdict::Stale, numbers([1])]
+    );
+    assert_eq!(group.machine.effective_scripts(), [Index(1)]);
+    assert_eq!(group.write(first), numbers([1]));
+    assert!(group.machine.effective_scripts().is_empty());
+}
+
+#[test]
+fn a_full_store_refuses_only_the_first_write_of_each_script() {
+    let mut group = Group::new();
+    group.run("RPUSH queue job");
+    let oom = || Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".into());
+    let pop = || script(&[args("LPOP queue")]);
+    let writes = [
+        write(1, &["LLEN queue", "RPUSH queue more", "INCR sent"]),
+        // A plain command that needs memory aborts the whole transaction.
+        exec(2, &[], &[pop(), crate::group::write("INCR sent")]),
+        write(3, &["LPOP queue", "INCR done"]),
+        exec(4, &[], &[pop(), script(&[args("INCR sent")])]),
+    ];
+    let entry = entry_over(&Full(Applied(&group.machine)), 0, &writes);
+    assert_eq!(
+        group.apply(&[entry]),
+        [
+            replies([Reply::Integer(1), oom(), oom()]),
+            done(oom()),
+            replies([bulk("job"), Reply::Integer(1)]),
+            replies([Reply::Array(vec![Reply::Nil]), Reply::Array(vec![oom()])]),
+        ]
+    );
+    assert_eq!(group.query("MGET done sent"), Reply::Array(vec![bulk("1"), Reply::Nil]));
+}
+
 #[test]
 fn writes_that_are_rehearsed_together_see_each_other() {
     let mut group = Group::new();
@@ -158,7 +264,7 @@ fn a_write_that_follows_another_may_be_in_the_same_entry() {
     let mut group = Group::new();
     let follower = |after| {
         let mut second = write(1, &["APPEND a 2"]).low(1).after(after);
-        second.request.seq = kontiki_types::Seq(after + 1);
+        second.request.seq = Seq(after + 1);
         second
     };
     let missing = entry(&group, 0, &[follower(1)]);
