@@ -216,7 +216,8 @@ pub struct KeySpec {
 pub enum Begin {
     /// At this position.
     Index(usize),
-    /// Behind this word, which is looked for from a position on.
+    /// Behind this word, which is looked for from a position on. As in the command's parser, an operand of another
+    /// option is not the word, and the last of repeated options counts.
     Keyword(&'static str, usize),
     /// COMMAND does not say where.
     Unknown,
@@ -280,10 +281,11 @@ impl KeySpec {
     fn span(&self, args: &[Bytes]) -> Option<(usize, usize, usize)> {
         let begin = match self.begin {
             Begin::Index(at) => at,
-            Begin::Keyword(word, from) => {
-                let mut rest = args.get(from..)?.iter();
-                from + rest.position(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))? + 1
-            }
+            Begin::Keyword(word, from) => match self.find {
+                // The keyword ends the options, which begin right behind the command's name.
+                Find::Range { last: ..0, .. } => behind_each(args, word, 1, OPERANDS).next()?,
+                _ => behind_each(args, word, from, OPERANDS).last()?,
+            },
             Begin::Unknown => 0,
         };
         let (first, last, step) = match self.find {
@@ -302,7 +304,7 @@ impl KeySpec {
             }
             Find::Unknown => return None,
             Find::Option { word, from, others } => {
-                let place = behind_last(args, word, from, others)?;
+                let place = behind_each(args, word, from, others).last()?;
                 (place, place, 1)
             }
         };
@@ -310,20 +312,29 @@ impl KeySpec {
     }
 }
 
-/// The place behind the last `word` among options. See [`Find::Option`].
-fn behind_last(args: &[Bytes], word: &str, from: usize, others: &[(&str, usize)]) -> Option<usize> {
-    let (mut at, mut found) = (from, None);
-    while at + 1 < args.len() {
-        let is = |word: &str| args[at].eq_ignore_ascii_case(word.as_bytes());
-        let other = others.iter().find(|(other, _)| is(other));
-        at += match other {
-            Some((_, arguments)) => 1 + arguments,
-            None if is(word) => {
-                found = Some(at + 1);
-                2
+/// The options that take operands, and how many, in commands with a [`Begin::Keyword`].
+const OPERANDS: &[(&str, usize)] =
+    &[("BLOCK", 1), ("COUNT", 1), ("GROUP", 2), ("STORE", 1), ("STOREDIST", 1)];
+
+/// Returns the position behind each occurrence of the option `word`, skipping the operands of `others`.
+fn behind_each<'a>(
+    args: &'a [Bytes],
+    word: &'a str,
+    from: usize,
+    others: &'a [(&str, usize)],
+) -> impl Iterator<Item = usize> + 'a {
+    let mut at = from;
+    std::iter::from_fn(move || {
+        while at + 1 < args.len() {
+            let option = &args[at];
+            let is = |word: &str| option.eq_ignore_ascii_case(word.as_bytes());
+            if is(word) {
+                at += 2;
+                return Some(at - 1);
             }
-            None => 1,
-        };
-    }
-    found
+            let other = others.iter().find(|(other, _)| is(other));
+            at += 1 + other.map_or(0, |(_, operands)| *operands);
+        }
+        None
+    })
 }
