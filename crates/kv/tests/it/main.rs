@@ -28,6 +28,7 @@ mod requests;
 mod scripts;
 mod slots;
 mod snapshots;
+mod system_values;
 mod time;
 mod versions;
 mod weighing;

@@ -86,18 +86,36 @@ impl Library {
 /// All libraries, by name.
 pub(crate) type Libraries = BTreeMap<Bytes, Library>;
 
-/// All libraries of a state.
+/// The error for a command that lists the libraries while some of the stored value is unreadable.
+const UNREADABLE: &str = "ERR some stored function libraries are unreadable; FUNCTION FLUSH, or the next \
+     change of a library, discards them";
+
+/// Returns the readable libraries. A change starts from these, and so discards the others.
 pub(crate) fn all(state: &dyn Access) -> Libraries {
-    let kept = state.get(&KEY).map(|record| typed::typed::<Hash>(state, &record.value));
-    let kept = kept.and_then(Result::ok).unwrap_or_default();
-    let library = |(_, bytes)| match Library::read(&Bytes::from(bytes)) {
-        Ok(library) => Some((library.name.clone(), library)),
-        Err(damage) => {
-            state.is_damaged(damage);
-            None
-        }
+    load(state).0
+}
+
+/// Returns all libraries, or an error if the list would be incomplete.
+pub(super) fn complete(state: &dyn Access) -> Result<Libraries, Reply> {
+    let (libraries, is_complete) = load(state);
+    if is_complete { Ok(libraries) } else { Err(error::fixed(UNREADABLE)) }
+}
+
+/// Returns the readable libraries, and whether there are no others. Clients of earlier releases could write anything
+/// to the key, so an unreadable value is no sign of a damaged disk.
+fn load(state: &dyn Access) -> (Libraries, bool) {
+    let Some(record) = state.get(&KEY) else { return (Libraries::new(), true) };
+    let Ok(stored) = typed::typed::<Hash>(state, &record.value) else {
+        return (Libraries::new(), false);
     };
-    kept.0.iter().filter_map(library).collect()
+    let (mut libraries, mut is_complete) = (Libraries::new(), true);
+    for (_, bytes) in stored.0.iter() {
+        match Library::read(&Bytes::from(bytes)) {
+            Ok(library) => drop(libraries.insert(library.name.clone(), library)),
+            Err(_) => is_complete = false,
+        }
+    }
+    (libraries, is_complete)
 }
 
 /// The library that has a function.
@@ -188,8 +206,33 @@ fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 #[cfg(test)]
 mod tests {
     use kontiki_types::{SYSTEM_DATABASE, key_in};
+    use proptest::prelude::*;
 
+    use super::super::dump;
     use super::*;
+
+    type Text = Vec<u8>;
+
+    proptest! {
+        #[test]
+        fn libraries_survive_their_stored_form_and_a_dump(
+            name: Text,
+            code: Text,
+            functions in prop::collection::vec(any::<(Text, Option<Text>, u8)>(), 0..4),
+        ) {
+            let function = |(name, description, flags): (Text, Option<Text>, u8)| Function {
+                name: name.into(),
+                description: description.map(Bytes::from),
+                flags,
+            };
+            let functions = functions.into_iter().map(function).collect();
+            let library = Library { name: name.into(), code: code.into(), functions };
+            prop_assert_eq!(&Library::read(&library.to_bytes()).expect("a library"), &library);
+            let code = library.code.clone();
+            let dumped = dump::dump(&Libraries::from([(library.name.clone(), library)]));
+            prop_assert_eq!(dump::codes(&dumped), Ok(vec![code]));
+        }
+    }
 
     #[test]
     fn the_key_is_in_the_database_of_the_system() {

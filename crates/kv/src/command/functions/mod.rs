@@ -388,18 +388,21 @@ impl WriteCommand for FunctionFlush {
 
 impl ReadCommand for FunctionList {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
+        let pattern = self.pattern.as_ref().map(|pattern| pattern.to_ascii_lowercase());
         let is_meant = |name: &Bytes| {
-            let pattern = self.pattern.as_ref().map(|pattern| pattern.to_ascii_lowercase());
-            pattern.is_none_or(|pattern| glob::matches(&pattern, &name.to_ascii_lowercase()))
+            pattern
+                .as_ref()
+                .is_none_or(|pattern| glob::matches(pattern, &name.to_ascii_lowercase()))
         };
-        let libraries = all(state).into_values().filter(|library| is_meant(&library.name));
+        let libraries =
+            library::complete(state)?.into_values().filter(|library| is_meant(&library.name));
         Ok(Reply::Array(libraries.map(|library| listed(library, self.with_code)).collect()))
     }
 }
 
 impl ReadCommand for FunctionDump {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(Reply::Bulk(dump::dump(&all(state))))
+        Ok(Reply::Bulk(dump::dump(&library::complete(state)?)))
     }
 }
 

@@ -4,6 +4,9 @@
 //! durable as any value, the same at every node, and in snapshots and backups. FLUSHALL keeps them. The
 //! node of a client checks what the client asks for; it keeps the users as they were told last ([`Users`]).
 //!
+//! A stored value that cannot be read fails closed: reads return [`UNREADABLE`], so only `default` can log in, and the
+//! next change discards what is unreadable.
+//!
 //! `default` is no user of these: its password is in the configuration of the nodes, and it may do everything.
 
 mod rights;
@@ -13,6 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_types::Level;
 
 use super::codec::{DecodeError, Field, Reader};
 use super::declare::{Keys, ReadCommand, WriteCommand, command};
@@ -21,6 +25,7 @@ use super::{Parsed, error, functions, scripts, typed};
 use crate::{Access, AccessMut, BadBytes, Reply};
 
 pub use rights::Denied;
+use rights::Origin;
 pub use user::User;
 
 pub(super) const COMMANDS: &[&Entry] = &[&ACL];
@@ -30,6 +35,13 @@ pub const DEFAULT: &[u8] = b"default";
 
 /// Bytes of all users together at the most: each node has them in memory.
 const BYTES_MAX: usize = 1 << 20;
+
+/// Maximum number of rules in one ACL SETUSER. Applying a rule can take a pass over the command table.
+const RULES_MAX: usize = 10_000;
+
+/// The error for a request that needs the users while their stored value is unreadable.
+pub const UNREADABLE: &str = "ERR the stored ACL users are unreadable, so only 'default' can log in; its next \
+     ACL SETUSER or ACL DELUSER discards the unreadable ones";
 
 const ABOUT_USERS: &[Flag] = &[Flag::Admin, Flag::Noscript, Flag::Loading, Flag::Stale];
 
@@ -131,34 +143,34 @@ command! {
     read 180 since SECOND: AllUsers [home] { home: Home }
 }
 
+/// The stored form of the users: their version, and the name and rules of each.
+type Encoded = (u64, Vec<(Bytes, Vec<Bytes>)>);
+
 /// The users besides `default`, at some moment.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default)]
 pub struct Users {
     /// Rises with every change.
     pub version: u64,
     all: BTreeMap<Bytes, Arc<User>>,
+    /// The bytes that they were parsed from, if any. A login that receives the same bytes skips parsing.
+    source: Option<Bytes>,
+}
+
+impl PartialEq for Users {
+    fn eq(&self, other: &Self) -> bool {
+        self.version == other.version && self.all == other.all
+    }
 }
 
 impl Users {
-    fn of(state: &dyn Access) -> Self {
-        let kept = typed::string(state, &KEY).ok().flatten();
-        kept.map_or_else(Self::default, |kept| {
-            Self::read(&kept.value).unwrap_or_else(|damage| {
-                state.is_damaged(damage);
-                Self::default()
-            })
-        })
-    }
-
     /// Reads what [`Users::to_bytes`] has made.
     ///
     /// # Errors
     /// Something else has.
     pub fn read(bytes: &Bytes) -> Result<Self, BadBytes> {
-        let mut reader = Reader::new(bytes);
-        let found = <(u64, Vec<(Bytes, Vec<Bytes>)>)>::take(&mut reader);
+        let found = Encoded::take(&mut Reader::new(bytes));
         let (version, all) = found.map_err(|error| BadBytes::new(format!("users: {error}")))?;
-        Self::made_of(version, all)
+        Ok(Self { source: Some(bytes.clone()), ..Self::parse(version, all, Origin::Stored)? })
     }
 
     /// The users of these names, each with the words of ACL SETUSER that make it.
@@ -166,12 +178,21 @@ impl Users {
     /// # Errors
     /// Something is no such word.
     pub fn made_of(version: u64, all: Vec<(Bytes, Vec<Bytes>)>) -> Result<Self, BadBytes> {
+        Self::parse(version, all, Origin::Client)
+    }
+
+    fn parse(
+        version: u64,
+        all: Vec<(Bytes, Vec<Bytes>)>,
+        origin: Origin,
+    ) -> Result<Self, BadBytes> {
         let user = |(name, words): (Bytes, Vec<Bytes>)| {
-            let user = User::new(&name).changed(&words);
+            let user = User::new(&name).changed(&words, origin);
             let user = user.map_err(|_| BadBytes::new(format!("rules of the user {name:?}")))?;
             Ok((name, Arc::new(user)))
         };
-        Ok(Self { version, all: all.into_iter().map(user).collect::<Result<_, BadBytes>>()? })
+        let all = all.into_iter().map(user).collect::<Result<_, BadBytes>>()?;
+        Ok(Self { version, all, source: None })
     }
 
     /// Their bytes.
@@ -192,9 +213,34 @@ impl Users {
         self.all.values()
     }
 
-    /// Keeps them after a change, and answers `reply` with them.
-    fn keep(mut self, state: &mut dyn AccessMut, reply: Reply) -> Result<Reply, Reply> {
-        self.version += 1;
+    /// Loads the users for a change, without the unreadable ones, and advances their version. Also returns how the
+    /// change is to interpret its rules.
+    fn load_for_change(state: &dyn Access) -> (Self, Origin) {
+        let stored = match typed::string(state, &KEY) {
+            Ok(Some(record)) => Encoded::take(&mut Reader::new(&record.value)).ok(),
+            Ok(None) | Err(_) => Some(Encoded::default()),
+        };
+        let origin = if state.level() < Level::THIRD { Origin::Version2 } else { Origin::Client };
+        // Older replicas rewrite every user with each change, and all replicas must store the same bytes. They
+        // cannot apply the entry at all if that fails.
+        if origin == Origin::Version2
+            && let Some((version, all)) = stored.clone()
+            && let Ok(users) = Self::parse(version.wrapping_add(1), all, origin)
+        {
+            return (users, origin);
+        }
+        let (version, all) = stored.unwrap_or_default();
+        let user = |(name, words): (Bytes, Vec<Bytes>)| {
+            User::from_stored(&name, &words).map(|user| (name, Arc::new(user)))
+        };
+        // Nodes ignore announcements of lower versions than they know. Following the log time keeps the version
+        // rising after the stored one was lost, or restored from a backup.
+        let version = version.saturating_add(1).max(state.now().millis());
+        (Self { version, all: all.into_iter().filter_map(user).collect(), source: None }, origin)
+    }
+
+    /// Stores them after a change, and returns `reply` together with them.
+    fn keep(&self, state: &mut dyn AccessMut, reply: Reply) -> Result<Reply, Reply> {
         let bytes = self.to_bytes();
         if bytes.len() > BYTES_MAX {
             return Err(error::fixed("ERR all users together may have at most 1 MiB of rules"));
@@ -209,14 +255,24 @@ impl Users {
 /// # Errors
 /// The reply, if there is nothing else.
 pub fn answered(answer: Reply) -> Result<(Reply, Users), Reply> {
+    let (reply, users) = answered_if_changed(answer, &Users::default())?;
+    Ok((reply, users.unwrap_or_default()))
+}
+
+/// Works like [`answered`], but returns `None` instead of parsing the users if they are the `known` ones.
+///
+/// # Errors
+/// The reply, if the answer has no users; [`UNREADABLE`], if they cannot be parsed.
+pub fn answered_if_changed(answer: Reply, known: &Users) -> Result<(Reply, Option<Users>), Reply> {
     let both = match answer {
         Reply::Array(both) => <[Reply; 2]>::try_from(both).map_err(Reply::Array)?,
         other => return Err(other),
     };
     match both {
-        [reply, Reply::Bulk(users)] => match Users::read(&users) {
-            Ok(users) => Ok((reply, users)),
-            Err(_) => Err(error::fixed("ERR the users are stored by a newer version")),
+        [reply, Reply::Bulk(bytes)] if known.source.as_ref() == Some(&bytes) => Ok((reply, None)),
+        [reply, Reply::Bulk(bytes)] => match Users::read(&bytes) {
+            Ok(users) => Ok((reply, Some(users))),
+            Err(_) => Err(error::fixed(UNREADABLE)),
         },
         both => Err(Reply::Array(both.into())),
     }
@@ -248,6 +304,12 @@ pub fn question(args: &[Bytes]) -> Result<Parsed, Reply> {
              everything: make other users for those who may not",
         ));
     }
+    // A selector is one argument with any number of rules.
+    let rules = names[1..].iter().flat_map(|word| word.split(u8::is_ascii_whitespace));
+    if rules.count() > RULES_MAX {
+        let line = format!("ERR ACL SETUSER takes at most {RULES_MAX} rules at a time");
+        return Err(Reply::Error(line.into()));
+    }
     let without_password = |word: &Bytes| match word.first() {
         Some(b'>') => [b"#", &user::sum_of(&word[1..])[..]].concat().into(),
         Some(b'<') => [b"!", &user::sum_of(&word[1..])[..]].concat().into(),
@@ -260,13 +322,12 @@ pub fn question(args: &[Bytes]) -> Result<Parsed, Reply> {
 /// The command as one of a user: its scripts may do what the user may.
 #[must_use]
 pub fn by(user: &User, command: Parsed) -> Parsed {
-    if user.may_everything() {
-        return command;
-    }
     let bytes = || {
-        let mut bytes = Vec::new();
-        (user.name.clone(), user.words()).put(&mut bytes);
-        Some(Bytes::from(bytes))
+        (!user.may_everything()).then(|| {
+            let mut bytes = Vec::new();
+            (user.name.clone(), user.words()).put(&mut bytes);
+            Bytes::from(bytes)
+        })
     };
     if let Some(script) = command.data::<scripts::Eval>() {
         scripts::Eval { user: bytes(), ..script.clone() }.into()
@@ -280,8 +341,7 @@ pub fn by(user: &User, command: Parsed) -> Parsed {
 /// The user of a script, from its bytes. One that cannot be read may do nothing.
 pub fn of_script(bytes: &Bytes) -> User {
     let found = <(Bytes, Vec<Bytes>)>::take(&mut Reader::new(bytes)).unwrap_or_default();
-    let user = User::new(&found.0);
-    user.changed(&found.1).unwrap_or(user)
+    User::from_stored(&found.0, &found.1).unwrap_or_else(|| User::new(&found.0))
 }
 
 fn has_space(name: &[u8]) -> bool {
@@ -291,17 +351,17 @@ fn has_space(name: &[u8]) -> bool {
 
 impl WriteCommand for ChangeUser {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let mut users = Users::of(state);
+        let (mut users, origin) = Users::load_for_change(state);
         let before = users.all.get(&self.name).cloned();
         let before = before.unwrap_or_else(|| Arc::new(User::new(&self.name)));
-        users.all.insert(self.name.clone(), Arc::new(before.changed(&self.words)?));
+        users.all.insert(self.name.clone(), Arc::new(before.changed(&self.words, origin)?));
         users.keep(state, Reply::Ok)
     }
 }
 
 impl WriteCommand for DeleteUsers {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let mut users = Users::of(state);
+        let (mut users, _) = Users::load_for_change(state);
         let count = self.names.iter().filter(|name| users.all.remove(*name).is_some()).count();
         users.keep(state, Reply::Integer(count as i64))
     }
@@ -309,7 +369,10 @@ impl WriteCommand for DeleteUsers {
 
 impl ReadCommand for AllUsers {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        Ok(Reply::Array(vec![Reply::Ok, Reply::Bulk(Users::of(state).to_bytes())]))
+        // Every login comes here. The client's node parses the value, and only if it has changed.
+        let stored = typed::string(state, &KEY).map_err(|_| error::fixed(UNREADABLE))?;
+        let bytes = stored.map_or_else(|| Users::default().to_bytes(), |record| record.value);
+        Ok(Reply::Array(vec![Reply::Ok, Reply::Bulk(bytes)]))
     }
 }
 

@@ -18,11 +18,25 @@ pub enum Denied {
     Channel(usize),
 }
 
+/// The origin of a list of rules, which decides how they are interpreted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// ACL SETUSER. Rules are validated, and redundant ones are dropped.
+    Client,
+    /// ACL SETUSER below cluster version 3, which must have the effect that it has on older replicas.
+    Version2,
+    /// The output of [`Rights::words`]. Rules are taken as they are, in linear time.
+    Stored,
+}
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Rights {
     /// The last one that covers a command counts. Without one it is not allowed.
     commands: Vec<Rule>,
     keys: Vec<Keys>,
+    /// Whether `keys` has the pattern `*` for both reading and writing.
+    has_all_keys: bool,
+    // Invariant: `*` is never followed or preceded by another pattern.
     channels: Vec<Bytes>,
 }
 
@@ -58,33 +72,38 @@ const ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allcha
 
 impl Rights {
     /// Changes them by a word of ACL SETUSER.
-    pub(super) fn change(&mut self, word: &[u8]) -> Result<(), &'static str> {
+    pub(super) fn change(&mut self, word: &[u8], origin: Origin) -> Result<(), &'static str> {
         match (word, &*word.to_ascii_lowercase()) {
-            (_, b"allkeys" | b"~*") => {
-                self.keys = vec![Keys { reads: true, writes: true, pattern: ANY }];
-            }
-            (_, b"resetkeys") => self.keys.clear(),
+            (_, b"allkeys" | b"~*") => self.allow_all_keys(),
+            (_, b"resetkeys") => (self.keys, self.has_all_keys) = (Vec::new(), false),
             (_, b"allchannels" | b"&*") => self.channels = vec![ANY],
             (_, b"resetchannels") => self.channels.clear(),
             (_, b"allcommands" | b"+@all") => self.commands = vec![All::rule(true)],
             (_, b"nocommands" | b"-@all") => self.commands.clear(),
-            ([b'~' | b'%', ..], _) => self.add_keys(word)?,
+            ([b'~' | b'%', ..], _) => self.add_keys(word, origin)?,
             ([b'&', channel @ ..], _) => {
                 if self.has_all_channels() {
                     return Err(ALL_CHANNELS);
                 }
                 let channel = name(channel)?;
-                if !self.channels.contains(&channel) {
+                if origin == Origin::Stored || !self.channels.contains(&channel) {
                     self.channels.push(channel);
                 }
             }
-            ([sign @ (b'+' | b'-'), ..], lower) => self.add_rule(*sign == b'+', &lower[1..])?,
+            ([sign @ (b'+' | b'-'), ..], lower) => {
+                self.add_rule(*sign == b'+', &lower[1..], origin)?
+            }
             _ => return Err(SYNTAX),
         }
         Ok(())
     }
 
-    fn add_keys(&mut self, word: &[u8]) -> Result<(), &'static str> {
+    fn allow_all_keys(&mut self) {
+        self.keys = vec![Keys { reads: true, writes: true, pattern: ANY }];
+        self.has_all_keys = true;
+    }
+
+    fn add_keys(&mut self, word: &[u8], origin: Origin) -> Result<(), &'static str> {
         let begin = word.iter().position(|byte| *byte == b'~').ok_or(SYNTAX)?;
         let (mut reads, mut writes) = (begin == 0, begin == 0);
         for sign in word.iter().take(begin).skip(1) {
@@ -97,22 +116,32 @@ impl Rights {
                 return Err(SYNTAX);
             }
         }
-        if self.has_all_keys() {
-            return Err(ALL_KEYS);
+        if self.has_all_keys {
+            // Version 2 stores `%R~* ~a %W~*` as `~* ~a`.
+            return if origin == Origin::Stored { Ok(()) } else { Err(ALL_KEYS) };
         }
         let pattern = name(&word[begin + 1..])?;
-        match self.keys.iter_mut().find(|keys| keys.pattern == pattern) {
+        let is_any = pattern == ANY;
+        let same = match origin {
+            Origin::Stored => None,
+            _ => self.keys.iter_mut().find(|keys| keys.pattern == pattern),
+        };
+        match same {
             Some(keys) => {
-                keys.reads |= reads;
-                keys.writes |= writes;
+                (reads, writes) = (reads || keys.reads, writes || keys.writes);
+                (keys.reads, keys.writes) = (reads, writes);
             }
             None if reads || writes => self.keys.push(Keys { reads, writes, pattern }),
             None => return Err(SYNTAX),
         }
+        self.has_all_keys = is_any && reads && writes;
+        if self.has_all_keys && origin != Origin::Version2 {
+            self.allow_all_keys();
+        }
         Ok(())
     }
 
-    fn add_rule(&mut self, allows: bool, name: &[u8]) -> Result<(), &'static str> {
+    fn add_rule(&mut self, allows: bool, name: &[u8], origin: Origin) -> Result<(), &'static str> {
         let what = match name.strip_prefix(b"@") {
             Some(name) => {
                 let is_meant = |category: &Category| category.word().as_bytes()[1..] == *name;
@@ -120,10 +149,22 @@ impl Rights {
             }
             None => command(name, allows)?,
         };
+        if origin == Origin::Stored {
+            self.commands.push(Rule { allows, what });
+            return Ok(());
+        }
         // What came before on the same counts no more, and what changes nothing is not kept.
         self.commands.retain(|rule| !rule.what.is_within(&what));
         let changes = |entry: &Entry| what.covers(entry, &[]) && self.allows(entry, &[]) != allows;
-        if matches!(what, What::With(..)) || every_command().any(changes) {
+        // `-@connection` also revokes an earlier `+select|0`, although SELECT as a whole was not allowed.
+        let is_revoked = |rule: &Rule| match rule.what {
+            What::With(name, _) => {
+                table::lookup(name.as_bytes()).is_some_and(|entry| what.covers(entry, &[]))
+            }
+            _ => false,
+        };
+        let revokes = origin == Origin::Client && !allows && self.commands.iter().any(is_revoked);
+        if matches!(what, What::With(..)) || revokes || every_command().any(changes) {
             self.commands.push(Rule { allows, what });
         }
         Ok(())
@@ -177,15 +218,11 @@ impl Rights {
 
     /// Whether there is nothing that they do not allow.
     pub(super) fn are_all(&self) -> bool {
-        self.commands == [All::rule(true)] && self.has_all_keys() && self.has_all_channels()
-    }
-
-    fn has_all_keys(&self) -> bool {
-        self.keys.iter().any(|keys| keys.pattern == ANY && keys.reads && keys.writes)
+        self.commands == [All::rule(true)] && self.has_all_keys && self.has_all_channels()
     }
 
     fn has_all_channels(&self) -> bool {
-        self.channels.contains(&ANY)
+        self.channels.first() == Some(&ANY)
     }
 
     /// Whether a request may be carried out.
@@ -194,7 +231,7 @@ impl Rights {
             return Err(Denied::Command);
         }
         for spec in entry.key_specs {
-            if self.has_all_keys() || spec.flags == "not_key" {
+            if self.has_all_keys || spec.flags == "not_key" {
                 continue;
             }
             let flags = table::key_flags(args, spec);

@@ -1,3 +1,5 @@
+use proptest::prelude::*;
+
 use super::*;
 use crate::command::table;
 
@@ -6,7 +8,7 @@ fn words(line: &str) -> Vec<Bytes> {
 }
 
 fn user(rules: &str) -> User {
-    User::new(&"ann".into()).changed(&words(rules)).expect("rules")
+    User::new(&"ann".into()).changed(&words(rules), Origin::Client).expect("rules")
 }
 
 fn may(user: &User, request: &str) -> Result<(), Denied> {
@@ -31,6 +33,7 @@ fn the_last_rule_on_a_command_counts() {
         ("+config -config|set", &["CONFIG GET x"], &["CONFIG SET a b"]),
         ("+select|0", &["SELECT 0"], &["SELECT 1"]),
         ("+select|0 -select", &[], &["SELECT 0"]),
+        ("+get|a -@string ~*", &[], &["GET a"]),
         ("+@slow", &["ACL WHOAMI"], &["PING"]),
         ("-@all", &["AUTH a b", "HELLO"], &["ECHO a"]),
     ] {
@@ -61,6 +64,10 @@ fn keys_and_channels_are_those_of_the_patterns() {
         ("SORT both:1 BY x", Ok(())),
         ("SORT both:1 BY x*", Err(Denied::Option("BY"))),
         ("SORT both:1 LIMIT 0 1 GET x*", Err(Denied::Option("GET"))),
+        ("GEORADIUS in:1 0 0 1 m STORE out:1 STORE x", Err(Denied::Key(9))),
+        ("GEORADIUS in:1 0 0 1 m STOREDIST store STORE out:1", Err(Denied::Key(7))),
+        ("XREADGROUP COUNT 1 GROUP streams in:1 STREAMS x >", Err(Denied::Key(7))),
+        ("XREADGROUP COUNT 1 GROUP g streams STREAMS in:1 >", Ok(())),
         ("PUBLISH news:1 x", Ok(())),
         ("SPUBLISH other x", Err(Denied::Channel(1))),
         ("SSUBSCRIBE news:1", Ok(())),
@@ -93,15 +100,16 @@ fn users_are_made_again_by_their_words() {
             "off resetchannels +@all -client +client|id +client|setname",
         ),
         ("%r~a %W~b %RW~c ~a", "off ~a %W~b ~c resetchannels -@all"),
+        ("%R~* ~app:* %W~*", "off ~* resetchannels -@all"),
         ("( +get ~a ) (+set", "an error"),
         ("on ( +get ~a )", "on resetchannels -@all (~a resetchannels -@all +get)"),
     ] {
-        let Ok(one) = User::new(&"ann".into()).changed(&words(rules)) else {
+        let Ok(one) = User::new(&"ann".into()).changed(&words(rules), Origin::Client) else {
             assert_eq!(expected, "an error", "{rules}");
             continue;
         };
         assert_eq!(shown(&one), expected, "{rules}");
-        assert_eq!(User::new(&one.name).changed(&one.words()), Ok(one));
+        assert_eq!(User::new(&one.name).changed(&one.words(), Origin::Client), Ok(one));
     }
 }
 
@@ -124,7 +132,8 @@ fn wrong_rules_are_explained_and_change_nothing() {
             "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters",
         ),
     ] {
-        let refusal = User::new(&"ann".into()).changed(&words(&format!("on {rule}")));
+        let refusal =
+            User::new(&"ann".into()).changed(&words(&format!("on {rule}")), Origin::Client);
         let line = format!("ERR Error in ACL SETUSER modifier '{rule}': {expected}");
         assert_eq!(refusal, Err(Reply::Error(line.into())));
     }
@@ -136,11 +145,11 @@ fn a_password_is_kept_as_its_sum() {
     let change: &ChangeUser = question.data().expect("a change");
     let sum = "#2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
     assert_eq!(change.words[1], sum);
-    let one = User::new(&change.name).changed(&change.words).expect("rules");
+    let one = User::new(&change.name).changed(&change.words, Origin::Client).expect("rules");
     assert!(one.accepts(b"secret") && !one.accepts(b"other") && !one.accepts(b""));
-    let off = one.changed(&words("off")).expect("a rule");
+    let off = one.changed(&words("off"), Origin::Client).expect("a rule");
     assert!(!off.accepts(b"secret"));
-    assert!(off.changed(&words("on nopass")).expect("rules").accepts(b"whatever"));
+    assert!(off.changed(&words("on nopass"), Origin::Client).expect("rules").accepts(b"whatever"));
 }
 
 #[test]
@@ -152,4 +161,48 @@ fn scripts_have_the_rights_of_their_user() {
     assert_eq!(found, user("on +eval ~a"));
     assert_eq!(by(&user("+@all ~* &*"), script()), script());
     assert_eq!(may(&of_script(&"?".into()), "GET a"), Err(Denied::Command));
+}
+
+#[test]
+fn the_number_of_rules_in_one_request_is_limited() {
+    let request =
+        |rules: String| question(&[&words("ACL SETUSER ann")[..], &[rules.into()]].concat());
+    assert!(request(format!("({})", vec!["+get"; RULES_MAX].join(" "))).is_ok());
+    assert!(request(format!("({})", vec!["+get"; RULES_MAX + 1].join(" "))).is_err());
+}
+
+/// A rule that can stand in a selector. Few distinct names, so that rules interact.
+const SELECTOR_RULE: &str = "(~|%R~|%W~|%RW~|&)(\\*|\\*|a|a\\*|\\(|\\)|~|)\
+    |[+-](@all|@read|@string|@connection|@slow|get|select|client|client\\|id|auth)\
+    |\\+(select|get)\\|(0|A|\\))|allkeys|resetkeys|allchannels|resetchannels|nocommands";
+
+fn rule() -> impl Strategy<Value = String> {
+    let selector = prop::collection::vec(SELECTOR_RULE, 0..6);
+    prop_oneof![
+        8 => SELECTOR_RULE,
+        1 => selector.prop_map(|rules| format!("({})", rules.join(" "))),
+        1 => "on|off|nopass|resetpass|reset|clearselectors|[#!](a{64}|b{64})|\\+select\\|a b",
+    ]
+}
+
+proptest! {
+    #[test]
+    fn users_survive_their_stored_form(rules in prop::collection::vec(rule(), 0..24), is_old: bool) {
+        let origin = if is_old { Origin::Version2 } else { Origin::Client };
+        let mut one = User::new(&"ann".into());
+        for rule in rules {
+            one = one.changed(&[rule.into()], origin).unwrap_or(one);
+        }
+        let all = BTreeMap::from([(one.name.clone(), Arc::new(one.clone()))]);
+        let users = Users { version: 7, all, source: None };
+        let read = Users::read(&users.to_bytes()).expect("readable users");
+        let again = read.get(b"ann").expect("the user");
+        for request in ["GET a", "GET ab", "SET a 1", "INCR b", "SELECT 0", "CLIENT ID", "PUBLISH a b"] {
+            prop_assert_eq!(may(again, request), may(&one, request), "{}", request);
+        }
+        // Version 2 keeps patterns beside `*`, which reading drops.
+        prop_assert!(is_old || read == users);
+        // ACL SETUSER accepts what ACL LIST shows.
+        prop_assert!(User::new(&one.name).changed(&again.words(), Origin::Client).is_ok());
+    }
 }

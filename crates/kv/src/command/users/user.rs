@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 
 use super::super::entry::Entry;
 use super::super::error;
-use super::rights::{Denied, Rights, SYNTAX};
+use super::rights::{Denied, Origin, Rights, SYNTAX};
 use crate::Reply;
 
 /// A user besides `default`.
@@ -30,14 +30,19 @@ impl User {
         Self { name: name.clone(), is_on, is_open, passwords, rights: vec![Rights::default()] }
     }
 
+    /// Rebuilds a user from the output of [`User::words`]. Returns `None` for invalid rules.
+    pub(super) fn from_stored(name: &Bytes, words: &[Bytes]) -> Option<Self> {
+        Self::new(name).changed(words, Origin::Stored).ok()
+    }
+
     /// Changes it by the words of ACL SETUSER: by all of them, or not at all.
     ///
     /// # Errors
     /// What the client is told.
-    pub(super) fn changed(&self, words: &[Bytes]) -> Result<Self, Reply> {
+    pub(super) fn changed(&self, words: &[Bytes], origin: Origin) -> Result<Self, Reply> {
         let mut user = self.clone();
         for word in joined(words)? {
-            user.change(&word).map_err(|why| {
+            user.change(&word, origin).map_err(|why| {
                 error::made(&[
                     b"ERR Error in ACL SETUSER modifier '",
                     &word,
@@ -49,7 +54,7 @@ impl User {
         Ok(user)
     }
 
-    fn change(&mut self, word: &[u8]) -> Result<(), &'static str> {
+    fn change(&mut self, word: &[u8], origin: Origin) -> Result<(), &'static str> {
         match (word, &*word.to_ascii_lowercase()) {
             // Every payload is checked.
             (b"", _) | (_, b"sanitize-payload" | b"skip-sanitize-payload") => {}
@@ -62,7 +67,7 @@ impl User {
             ([b'#', sum @ ..], _) => {
                 let sum = checked(sum)?;
                 self.is_open = false;
-                if !self.passwords.contains(&sum) {
+                if origin == Origin::Stored || !self.passwords.contains(&sum) {
                     self.passwords.push(sum);
                 }
             }
@@ -76,10 +81,10 @@ impl User {
             ([b'(', inner @ .., b')'], _) => {
                 let mut rights = Rights::default();
                 let words = inner.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-                words.into_iter().try_for_each(|word| rights.change(word))?;
+                words.into_iter().try_for_each(|word| rights.change(word, origin))?;
                 self.rights.push(rights);
             }
-            _ => self.rights.first_mut().ok_or(SYNTAX)?.change(word)?,
+            _ => self.rights.first_mut().ok_or(SYNTAX)?.change(word, origin)?,
         }
         Ok(())
     }
@@ -165,8 +170,9 @@ fn joined(words: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
     for word in words {
         let ends = word.ends_with(b")");
         match open.take() {
-            Some((first, inner)) => {
-                let inner = [&inner, &b" "[..], word].concat();
+            Some((first, mut inner)) => {
+                inner.push(b' ');
+                inner.extend_from_slice(word);
                 if ends { all.push(inner.into()) } else { open = Some((first, inner)) }
             }
             None if word.starts_with(b"(") && !ends => open = Some((word, word.to_vec())),
