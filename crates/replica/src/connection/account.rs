@@ -234,13 +234,36 @@ fn is(arg: &[u8], word: &[u8]) -> bool {
 
 /// The arguments of a command, without passwords and names of users.
 pub(super) fn without_secrets(args: &[Bytes]) -> impl Iterator<Item = &[u8]> {
-    let has_secrets = [&b"auth"[..], b"hello"].iter().any(|name| is(&args[0], name));
-    let is_user = is(&args[0], b"acl") && args.get(1).is_some_and(|sub| is(sub, b"setuser"));
+    let is_named = |name: &[u8], sub: &[u8]| {
+        is(&args[0], name) && args.get(1).is_some_and(|second| is(second, sub))
+    };
+    // A malformed request has its secret in an unexpected position, so these hide everything from one on.
+    let hidden_from = match () {
+        () if is(&args[0], b"auth") => 1,
+        () if is_named(b"acl", b"setuser") => 2,
+        () if is_named(b"acl", b"dryrun") && args.len() > 4 && may_have_secrets(&args[3]) => 4,
+        () => usize::MAX,
+    };
+    let (is_hello, is_config) = (is(&args[0], b"hello"), is_named(b"config", b"set"));
     args.iter().enumerate().map(move |(at, arg)| {
         let follows_auth = || args[at.saturating_sub(2)..at].iter().any(|it| is(it, b"auth"));
-        let is_secret = is_user && at > 1 || has_secrets && follows_auth();
+        let is_secret = at >= hidden_from
+            || is_hello && follows_auth()
+            || is_config && at > 2 && is_secret_setting(&args[at - 1]);
         if is_secret { &b"(redacted)"[..] } else { arg }
     })
+}
+
+fn may_have_secrets(command: &[u8]) -> bool {
+    [&b"acl"[..], b"auth", b"config", b"hello"].iter().any(|name| is(command, name))
+}
+
+/// Returns whether a setting holds a credential, such as `requirepass`, `masterauth` or `tls-key-file-pass`. CONFIG SET
+/// refuses all of these, but a refused command is logged too.
+fn is_secret_setting(name: &[u8]) -> bool {
+    let name = &name[..name.len().min(ARGUMENT_BYTES_MAX)];
+    let has = |part: &[u8]| name.windows(part.len()).any(|window| is(window, part));
+    [&b"pass"[..], b"auth", b"secret", b"token", b"user"].into_iter().any(has)
 }
 
 /// Whether an error says that the command was not executed.
@@ -361,6 +384,19 @@ mod tests {
         );
         assert_eq!(shown("set auth v"), args("set auth v"));
         assert_eq!(shown("ACL setuser u >p"), args("ACL setuser (redacted) (redacted)"));
+        assert_eq!(shown("AUTH a b c"), args("AUTH (redacted) (redacted) (redacted)"));
+        assert_eq!(shown("ACL dryrun u AUTH p"), args("ACL dryrun u AUTH (redacted)"));
+        assert_eq!(
+            shown("config SET maxmemory 1 RequirePass p masterauth p masteruser u timeout 0"),
+            args(
+                "config SET maxmemory 1 RequirePass (redacted) masterauth (redacted) masteruser (redacted) timeout 0"
+            )
+        );
+        assert_eq!(
+            shown("config set tls-key-file-pass p"),
+            args("config set tls-key-file-pass (redacted)")
+        );
+        assert_eq!(shown("config get requirepass port"), args("config get requirepass port"));
         assert_eq!(shown("ACL getuser u"), args("ACL getuser u"));
     }
 
