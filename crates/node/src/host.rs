@@ -123,7 +123,11 @@ impl Host for Shared {
         if is_change {
             self.tell_users(&users);
         }
-        self.know_users(users);
+        self.know_users(users, None);
+    }
+
+    fn replace_users(&self, users: Users, cached: u64) {
+        self.know_users(users, Some(cached));
     }
 
     fn was_refused(&self, refused: Refused) {

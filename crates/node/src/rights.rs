@@ -12,10 +12,10 @@ use crate::word::Word;
 
 impl Shared {
     /// Keeps the users if they are newer. Closes the connections of those that are gone, and of subscribers that may
-    /// hear less than before.
-    pub(crate) fn know_users(&self, users: Users) {
+    /// hear less than before. See [`KnownUsers::keep`](crate::users::KnownUsers::keep) for `replaces`.
+    pub(crate) fn know_users(&self, users: Users, replaces: Option<u64>) {
         let users = Arc::new(users);
-        let Some(before) = self.users.keep(Arc::clone(&users)) else { return };
+        let Some(before) = self.users.keep(Arc::clone(&users), replaces) else { return };
         self.registry.kill_users(|name, listens| match users.get(name.as_bytes()) {
             None => true,
             Some(now) => {
@@ -29,7 +29,7 @@ impl Shared {
     /// The same with those that another node tells of.
     pub(crate) fn hear_users(&self, bytes: &Bytes) {
         match Users::read(bytes) {
-            Ok(users) => self.know_users(users),
+            Ok(users) => self.know_users(users, None),
             Err(error) => warn!(%error, "another node tells of users that cannot be read"),
         }
     }

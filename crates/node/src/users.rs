@@ -19,12 +19,16 @@ const REFUSALS_MAX: usize = 128;
 /// The same again within this time is counted, and not listed once more.
 const SAME_FOR: Duration = Duration::from_secs(60);
 
+/// Bytes that are kept of a refused key, channel or user name. Clients choose them, so they can be megabytes long.
+const NAME_BYTES_MAX: usize = 1024;
+
 /// What is answered if nobody says how many.
 const SHOWN: usize = 10;
 
 #[derive(Default)]
 pub(crate) struct KnownUsers {
     all: Mutex<Arc<Users>>,
+    /// Counts the changes of `all`.
     version: AtomicU64,
     /// The latest first.
     refusals: Mutex<VecDeque<Entry>>,
@@ -47,19 +51,27 @@ impl KnownUsers {
         self.version.load(Ordering::Acquire)
     }
 
-    /// Keeps them if they are newer, and returns those before.
-    pub(crate) fn keep(&self, users: Arc<Users>) -> Option<Arc<Users>> {
+    /// Caches `users` if they are newer, or if the cache still has the version `replaces`. Returns the previous ones
+    /// if it does.
+    pub(crate) fn keep(&self, users: Arc<Users>, replaces: Option<u64>) -> Option<Arc<Users>> {
         let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        let version = users.version;
-        (version > all.version).then(|| {
+        (users.version > all.version || replaces == Some(self.version())).then(|| {
             let before = std::mem::replace(&mut *all, users);
-            self.version.store(version, Ordering::Release);
+            self.version.fetch_add(1, Ordering::Release);
             before
         })
     }
 
     /// Notes a refusal. `client` is the line of the client in CLIENT LIST.
     pub(crate) fn note(&self, refused: Refused, client: String) {
+        // A copy, since a slice would keep the whole request in memory.
+        let shortened =
+            |name: &Bytes| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
+        let refused = Refused {
+            object: shortened(&refused.object),
+            user: shortened(&refused.user),
+            ..refused
+        };
         let now = clock::now();
         let mut all = self.refusals();
         let is_same = |entry: &Entry| {

@@ -27,6 +27,7 @@ mod muting;
 mod order;
 mod parts;
 mod pause;
+mod recheck;
 mod route;
 mod script;
 mod size;
@@ -78,7 +79,7 @@ use subscriber::{Subscribed, Turn};
 use tracking::Caching;
 
 use transaction::{Transaction, Watched};
-use users::{AboutUsers, Login};
+use users::{AboutUsers, AwaitingUsers, Login};
 
 /// What the unanswered commands of a connection may come to in replies, as far as one can tell.
 /// So a client that asks for large values without reading them has few of them under way.
@@ -118,7 +119,7 @@ enum State {
     /// A WATCH that was submitted: the keys.
     Watching(Vec<Bytes>),
     /// A command that waits for the users; the number of their change, if it is one.
-    Users(Vec<Bytes>, Reach, Option<Seq>),
+    Users(AwaitingUsers, Reach, Option<Seq>),
     /// A command of which some parts were submitted.
     Gathering(Box<Parts>),
     /// A write on keys of several groups.
@@ -460,8 +461,8 @@ impl Connection {
                 self.traffic.read_ends(Reach::Wide);
                 State::Ready(self.watch_answered(&keys, reply_of(answer)))
             }
-            State::Users(args, reach, seq) => {
-                State::Ready(self.users_come(&args, (reach, seq), answer, host))
+            State::Users(waiting, reach, seq) => {
+                State::Ready(self.users_come(&waiting, (reach, seq), answer, host))
             }
             State::Joint(joint) => {
                 self.joint_hears(joint, (first, ticket - first), answer, host, requests)
@@ -497,11 +498,7 @@ impl Connection {
         }
         if !entry.accepts(args.len()) {
             if name == "exec" {
-                self.account.reject();
-                self.forget_transaction();
-                return Step::Reply(error(
-                    "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
-                ));
+                return self.abort_exec(&wrong_arity(name));
             }
             return self.reject(wrong_arity(entry.name));
         }
@@ -819,6 +816,9 @@ impl Connection {
     fn reject(&mut self, reply: Reply) -> Step {
         self.account.reject();
         if let Some(transaction) = &mut self.transaction {
+            if self.account.command().is_some_and(|entry| entry.name == "exec") {
+                return self.abort_exec(&reply);
+            }
             transaction.spoil();
         }
         Step::Reply(reply)

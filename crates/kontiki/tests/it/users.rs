@@ -167,3 +167,44 @@ fn what_a_user_may_do_is_known_at_every_node_at_once_and_stays() {
 fn is_closed(client: &mut cluster::Client) -> bool {
     client.try_run(&["GET", "a:1"]).is_err()
 }
+
+#[test]
+fn exec_checks_rights_again_as_redis_does() {
+    let Some(redis) = Redis::start() else { return };
+    let (_root, dir) = folder();
+    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
+    let replies = |address: &str, change: &str| {
+        let (mut admin, mut user) = (Client::new(address), Client::new(address));
+        admin.run("ACL SETUSER ann reset on nopass +@all ~* &*");
+        admin.run("MSET a old b old");
+        let script = "EVAL return{redis.pcall('GET','b')} 0";
+        for command in
+            ["AUTH ann x", "MULTI", "SET a new", "GET b", "PUBLISH c x", script, "ECHO x"]
+        {
+            user.run(command);
+        }
+        admin.run(&format!("ACL SETUSER ann {change}"));
+        [user.run("EXEC"), user.run("PING"), admin.run("GET a")]
+    };
+    for change in ["resetkeys ~a", "-set -echo", "resetchannels", "-exec", ">other"] {
+        assert_eq!(
+            replies(&cluster.nodes[0].resp, change),
+            replies(&redis.address, change),
+            "{change}"
+        );
+    }
+}
+
+#[test]
+fn the_last_store_option_counts_in_the_selected_database() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+    let mut client = cluster.client(0);
+    let mut run = |line: &str| client.text(&line.split(' ').collect::<Vec<_>>());
+    run("SELECT 1");
+    run("GEOADD places 1 1 here");
+    assert_eq!(run("GEORADIUS places 1 1 1 km STORE a STORE b"), "1");
+    assert_eq!((run("EXISTS a"), run("EXISTS b")), ("0".to_owned(), "1".to_owned()));
+    run("SELECT 0");
+    assert_eq!(run("DBSIZE"), "0");
+}

@@ -69,7 +69,7 @@ pub trait Host {
     fn users(&self) -> Arc<Users> {
         Arc::default()
     }
-    /// The [version](Users::version) of these.
+    /// A number that changes whenever these do.
     fn users_version(&self) -> u64 {
         0
     }
@@ -77,6 +77,11 @@ pub trait Host {
     /// are to be told.
     fn keep_users(&self, users: Users, is_change: bool) {
         let _ = (users, is_change);
+    }
+    /// Replaces the node's users whatever their version, unless they have changed since [`Host::users_version`]
+    /// returned `cached`. For the result of a linearizable read that was sent after that moment.
+    fn replace_users(&self, users: Users, cached: u64) {
+        let _ = (users, cached);
     }
     /// Notes what was refused to a user.
     fn was_refused(&self, refused: Refused) {

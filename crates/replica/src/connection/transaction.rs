@@ -15,6 +15,7 @@ use kontiki_kv::table::{self, Flag};
 use super::monitor::Seen;
 use super::muting::Switch;
 use super::pause::may_write;
+use super::recheck::QueuedRequests;
 use super::subscriber::Turn;
 use super::{Connection, Held, Host, Step, error, map, parse_bounded};
 use crate::vocabulary::Failure;
@@ -34,6 +35,8 @@ pub(super) struct Transaction {
     /// Bytes of the arguments of `locals`, and how many arguments there are.
     local_bytes: usize,
     local_args: usize,
+    /// The requests of a user other than `default`, whose rights EXEC checks again.
+    requests: QueuedRequests,
     /// What monitors are to see of it.
     pub(super) seen: Vec<Seen>,
     spoiled: bool,
@@ -75,7 +78,11 @@ impl Transaction {
     fn memory_bytes(&self) -> usize {
         let overhead = (self.locals.len() + self.local_args) * OVERHEAD_BYTES;
         let seen = self.seen.iter().map(|one| one.words.len() + OVERHEAD_BYTES).sum::<usize>();
-        self.commands.memory_bytes() + self.local_bytes + overhead + seen
+        self.commands.memory_bytes()
+            + self.requests.memory_bytes()
+            + self.local_bytes
+            + overhead
+            + seen
     }
 }
 
@@ -174,7 +181,11 @@ impl Connection {
                 transaction.database_before.get_or_insert(before);
             }
         }
+        let user = self.user().cloned();
         if let Some(transaction) = self.transaction.as_mut().filter(|one| !one.spoiled) {
+            if let Some(user) = user {
+                transaction.requests.push(user, args);
+            }
             match command {
                 Some(command) => transaction.commands.push(&command),
                 None => transaction.push_local(name, args),
@@ -228,6 +239,12 @@ impl Connection {
     }
 
     fn exec(&mut self, host: &dyn Host) -> Step {
+        // While the transaction is open, so that the ACL log has the context `multi`.
+        let requests = self.transaction.as_mut().map(|one| std::mem::take(&mut one.requests));
+        let verdict = match self.recheck(requests.unwrap_or_default(), host) {
+            Ok(verdict) => verdict,
+            Err(refusal) => return self.abort_exec(&refusal),
+        };
         let Some(transaction) = self.transaction.take() else { return Step::Reply(Reply::Nil) };
         self.description.queued = -1;
         self.database_before = transaction.database_before;
@@ -243,8 +260,15 @@ impl Connection {
         let Ok(mut commands) = transaction.commands.into_commands() else {
             return Step::Reply(error("ERR Command not allowed inside a transaction"));
         };
+        if let Err(refusal) = verdict.enforce(&mut commands, self.limits.entry_bytes) {
+            self.watched = Watched::default();
+            return Step::Reply(refusal);
+        }
         let mut bytes = 0;
         for Local { place, name, args } in transaction.locals {
+            if verdict.denies(place) {
+                continue;
+            }
             let reply = match Switch::of(&args).filter(|_| name == "client") {
                 // It takes effect if the transaction does: a watched key may have changed.
                 Some(switch) => {
@@ -302,9 +326,22 @@ impl Connection {
         }
     }
 
+    /// Refuses an EXEC with the error `why`. This ends the transaction, as any other reply to EXEC does.
+    pub(super) fn abort_exec(&mut self, why: &Reply) -> Step {
+        self.account.reject();
+        self.forget_transaction();
+        let why = match why {
+            Reply::Error(line) => line.strip_prefix(b"ERR ").unwrap_or(line),
+            _ => &[],
+        };
+        let line = [b"EXECABORT Transaction discarded because of: ", why].concat();
+        Step::Reply(Reply::Error(line.into()))
+    }
+
     pub(super) fn forget_transaction(&mut self) {
         let before = self.transaction.take().and_then(|one| one.database_before);
         self.database = before.unwrap_or(self.database);
+        self.description.database = self.database;
         self.description.queued = -1;
         self.watched = Watched::default();
     }

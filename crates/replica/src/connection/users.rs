@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_kv::Reply;
-use kontiki_kv::command::users::{self, Denied, User};
+use kontiki_kv::command::users::{self, Denied, User, Users};
 use kontiki_kv::command::{Parsed, wrong_arity};
 use kontiki_kv::table::{self, Category, Entry};
 use kontiki_types::Seq;
@@ -40,12 +40,20 @@ pub(super) struct AboutUsers {
     ask: Parsed,
 }
 
+/// A command whose request for the users is in flight.
+#[derive(Debug)]
+pub(super) struct AwaitingUsers {
+    args: Vec<Bytes>,
+    /// [`Host::users_version`] when the request was sent.
+    cached: u64,
+}
+
 /// Who the client is, if not `default`.
 #[derive(Debug)]
 pub(super) struct Login {
     user: Arc<User>,
-    /// Of the users among which it was found.
-    version: u64,
+    /// [`Host::users_version`] before the user was last looked up; `None` until the first command.
+    version: Option<u64>,
 }
 
 impl Connection {
@@ -62,14 +70,15 @@ impl Connection {
             false => Target::Group(FIRST_GROUP),
         };
         let reach = self.reach_in_log(&ask, to);
+        let waiting = AwaitingUsers { args, cached: host.users_version() };
         Ok(match ask {
             Parsed::Read(read) => {
                 self.traffic.read_begins(reach);
-                (State::Users(args, reach, None), to, Ask::Read(read))
+                (State::Users(waiting, reach, None), to, Ask::Read(read))
             }
             Parsed::Write(write) => {
                 let write = self.number_in_order(&write, reach, to, host)?;
-                (State::Users(args, reach, Some(write.seq)), to, Ask::Write(write))
+                (State::Users(waiting, reach, Some(write.seq)), to, Ask::Write(write))
             }
         })
     }
@@ -77,7 +86,7 @@ impl Connection {
     /// The users have come: the command that waits for them is answered.
     pub(super) fn users_come(
         &mut self,
-        args: &[Bytes],
+        AwaitingUsers { args, cached }: &AwaitingUsers,
         (reach, changes): (Reach, Option<Seq>),
         answer: Answer,
         host: &dyn Host,
@@ -89,11 +98,24 @@ impl Connection {
                 self.sequence.answered(seq);
             }
         }
-        let (reply, users) = match users::answered(reply_of(answer)) {
+        // A change is announced to the other nodes even if this one has already read it.
+        let known = if changes.is_some() { Arc::default() } else { host.users() };
+        let (reply, users) = match users::answered_if_changed(reply_of(answer), &known) {
             Ok(both) => both,
-            Err(refusal) => return refusal,
+            Err(refusal) => {
+                if refusal == error(users::UNREADABLE) {
+                    host.replace_users(Users::default(), *cached);
+                }
+                return refusal;
+            }
         };
-        host.keep_users(users, changes.is_some());
+        if let Some(users) = users {
+            // The version is not higher if the stored value was replaced, as by a restore.
+            if users.version <= host.users().version {
+                host.replace_users(users.clone(), *cached);
+            }
+            host.keep_users(users, changes.is_some());
+        }
         if changes.is_some() {
             return reply;
         }
@@ -118,8 +140,7 @@ impl Connection {
     pub(super) fn becomes(&mut self, user: Option<Arc<User>>, host: &dyn Host) {
         let name = user.as_ref().map(|user| text(&user.name)).unwrap_or_default();
         let is_other = name != self.description.user;
-        let version = host.users_version();
-        self.login = user.map(|user| Login { user, version });
+        self.login = user.map(|user| Login { user, version: None });
         if is_other {
             self.description.user = name;
             host.describe(self.id, &self.description);
@@ -138,7 +159,7 @@ impl Connection {
         host: &dyn Host,
     ) -> Option<Reply> {
         let login = self.login.as_mut()?;
-        let version = host.users_version();
+        let version = Some(host.users_version());
         if login.version != version {
             login.version = version;
             match host.users().get(&login.user.name) {
@@ -150,7 +171,23 @@ impl Connection {
             }
         }
         let denied = login.user.check(entry, args).err()?;
-        let user = login.user.name.clone();
+        Some(self.deny(denied, entry, args, host))
+    }
+
+    /// Returns the logged-in user with its rules as of the last command; `None` for `default`.
+    pub(super) fn user(&self) -> Option<&Arc<User>> {
+        self.login.as_ref().map(|login| &login.user)
+    }
+
+    /// Records a denied request in the ACL log, and returns its error.
+    pub(super) fn deny(
+        &self,
+        denied: Denied,
+        entry: &Entry,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> Reply {
+        let user = Bytes::copy_from_slice(self.name());
         let object = |place: usize| args.get(place).cloned().unwrap_or_default();
         let (reason, object, line) = match denied {
             Denied::Command => {
@@ -163,13 +200,13 @@ impl Connection {
                 let line = format!(
                     "ERR {option} option of SORT denied due to insufficient ACL permissions"
                 );
-                return Some(error(&line));
+                return error(&line);
             }
             Denied::Key(place) => ("key", object(place), no_access("keys")),
             Denied::Channel(place) => ("channel", object(place), no_access("channels")),
         };
         self.was_refused((reason, object, user), host);
-        Some(error(&line))
+        error(&line)
     }
 
     fn was_refused(&self, (reason, object, user): (&'static str, Bytes, Bytes), host: &dyn Host) {

@@ -77,3 +77,88 @@ fn none_is_made_before_all_nodes_know_what_that_is() {
         assert!(client.requests.is_empty());
     }
 }
+
+fn logged_in(rules: &str) -> Client {
+    let mut client = Client::new();
+    client.send("AUTH ann x");
+    come(&mut client, &users(1, &[rules]));
+    assert_eq!(client.output(), "+OK\r\n");
+    client
+}
+
+/// Queues `commands` with all rights, and sends EXEC under `rules`.
+fn exec_under(commands: &[&str], rules: &str) -> Client {
+    let mut client = logged_in("ann on nopass +@all ~* &*");
+    for command in ["MULTI"].iter().chain(commands) {
+        client.send(command);
+    }
+    client.output();
+    client.host.keep_users(users(2, &[rules]), false);
+    client.send("EXEC");
+    client
+}
+
+fn submitted(client: &mut Client) -> Vec<Parsed> {
+    let write = Write::decode(&client.writes()[0].command).expect("a write");
+    match (&write, write.data::<scripts::ExecScripts>()) {
+        (Write::Exec { commands, .. }, _) | (_, Some(scripts::ExecScripts { commands, .. })) => {
+            commands.clone()
+        }
+        _ => panic!("{write:?}"),
+    }
+}
+
+#[test]
+fn exec_fails_the_commands_that_are_no_longer_allowed() {
+    let commands = ["GET secret", "SET a 1", "DEL a", "PUBLISH news x"];
+    let mut client = exec_under(&commands, "ann on nopass +@all -del ~a");
+    let reason = |command: &Parsed| match command {
+        Parsed::Read(Read::Answer(Reply::Error(line))) => {
+            String::from_utf8_lossy(line).rsplit_once("no permission to ").expect("NOPERM").1.into()
+        }
+        _ => String::new(),
+    };
+    let reasons: Vec<String> = submitted(&mut client).iter().map(reason).collect();
+    let expected = [
+        "touch the specified keys",
+        "",
+        "execute the command or subcommand",
+        "access one of the channels used as arguments",
+    ];
+    assert_eq!(reasons, expected);
+}
+
+#[test]
+fn a_queued_script_runs_under_the_rules_at_exec() {
+    let rules = "ann on nopass +@all ~a";
+    let commands = submitted(&mut exec_under(&["EVAL text 0"], rules));
+    let script: &scripts::Eval = commands[0].data().expect("a script");
+    let user = commands::users::of_script(script.user.as_ref().expect("a user"));
+    assert_eq!(user, **users(2, &[rules]).get(b"ann").expect("a user"));
+}
+
+#[test]
+fn a_refused_exec_ends_the_transaction() {
+    for refused in ["exec", "select"] {
+        let rules = format!("ann on nopass +@all ~* -{refused}");
+        let mut client = exec_under(&["SELECT 1", "SET a 1"], &rules);
+        let expected = format!(
+            "-EXECABORT Transaction discarded because of: NOPERM this user has no permissions to run the \
+             '{refused}' command\r\n"
+        );
+        assert_eq!(client.output(), expected);
+        assert!(client.requests.is_empty() && !client.connection.is_in_transaction());
+        assert_eq!(client.connection.database, 0);
+    }
+}
+
+#[test]
+fn a_login_does_not_parse_unchanged_users_again() {
+    let rules = "ann on nopass +@all";
+    let mut client = logged_in(rules);
+    let before = client.host.users();
+    client.send("AUTH ann x");
+    come(&mut client, &users(1, &[rules]));
+    assert_eq!(client.output(), "+OK\r\n");
+    assert!(Arc::ptr_eq(&before, &client.host.users()));
+}
