@@ -65,6 +65,15 @@ pub trait Interpreter {
         Ok(())
     }
 
+    /// Checks a script as [`Interpreter::check`] does, but may put the write off if that takes long.
+    ///
+    /// # Errors
+    /// The reply to the client.
+    fn compile(&mut self, text: &Bytes, rehearsal: &Rehearsal<'_>) -> Result<(), Reply> {
+        let _ = rehearsal;
+        self.check(text)
+    }
+
     /// Runs a function of a library and returns its reply.
     fn call(&mut self, call: &Fcall, library: &Library, rehearsal: &mut Rehearsal<'_>) -> Reply {
         let _ = (call, library, rehearsal);
@@ -351,6 +360,11 @@ impl<'a> Rehearsal<'a> {
         self.said.push(said);
     }
 
+    /// Returns how many commands and messages the current write has queued as its effects.
+    pub fn effect_count(&self) -> usize {
+        self.commands.len() + self.said.len()
+    }
+
     /// Has what is carried out now rehearsed again, where nobody waits for it.
     pub fn put_off(&self) {
         self.spoiled.set(Some(Spoiled::Slow));
@@ -450,7 +464,7 @@ impl<'a> Rehearsal<'a> {
         let reply = if let Some(script) = write.data::<Eval>() {
             Some(interpreter.run(script, self))
         } else if let Some(ScriptLoad { text }) = write.data() {
-            Some(match interpreter.check(text) {
+            Some(match interpreter.compile(text, self) {
                 Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into()),
                 Err(refusal) => refusal,
             })
