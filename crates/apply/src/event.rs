@@ -42,7 +42,21 @@ pub enum Event {
         /// What became of keys, if clients want to know.
         events: Vec<KeyEvent>,
     },
-    /// The keys of a group take more than they may, or no longer do.
+    /// Script entries have taken effect. Precedes the [`Event::Applied`] that covers them.
+    ScriptsTookEffect {
+        /// The group.
+        group: GroupId,
+        /// The indexes of the entries.
+        entries: Vec<Index>,
+    },
+    /// The size of a group's keys, while `maxmemory` is set. Follows the [`Event::Applied`] of the same state.
+    Sized {
+        /// The group.
+        group: GroupId,
+        /// The size in bytes.
+        size: u64,
+    },
+    /// A group alone exceeds `maxmemory`, or no longer does. The stage itself reports [`Event::Sized`].
     Exceeds {
         /// The group.
         group: GroupId,
@@ -185,6 +199,8 @@ impl Event {
                 core.applied(group, applied, log_time, next_due, outcomes);
                 core.told(group, events);
             }
+            Self::ScriptsTookEffect { group, entries } => core.scripts_took_effect(group, &entries),
+            Self::Sized { group, size } => core.sized(group, size),
             Self::Exceeds { group, excess } => core.exceeds(group, excess),
             Self::Victims { group, victims } => core.victims(group, victims),
             Self::Changed { group, keys } => core.changed(group, keys),

@@ -21,16 +21,14 @@ struct Before {
     applied: Index,
     level: Level,
     joints: u64,
-    excess: u64,
 }
 
 impl Before {
-    fn of<S: GroupStore>(machine: &mut Machine<S>) -> Self {
+    fn of<S: GroupStore>(machine: &Machine<S>) -> Self {
         Self {
             applied: machine.applied().index,
             level: machine.level(),
             joints: machine.joint_changes(),
-            excess: machine.excess(),
         }
     }
 }
@@ -103,8 +101,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         entry: (LogId, Option<Bytes>),
     ) -> Option<Lent<E::Store>> {
         self.prepare(group);
-        let mut machine = self.machines_mut().remove(group)?;
-        let before = Before::of(&mut machine);
+        let machine = self.machines_mut().remove(group)?;
+        let before = Before::of(&machine);
         Some(Lent { group, machine, before, entry: [entry], outcomes: Ok(Vec::new()) })
     }
 
@@ -133,6 +131,10 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         done: &mut Done<E, D>,
     ) {
         let Some(machine) = self.machines_mut().get_mut(group) else { return };
+        if !machine.effective_scripts().is_empty() {
+            let entries = machine.effective_scripts().to_vec();
+            done.events.push(Event::ScriptsTookEffect { group, entries });
+        }
         done.events.push(Event::Applied {
             group,
             applied: machine.applied(),
@@ -141,10 +143,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             outcomes,
             events: machine.take_events(),
         });
-        let excess = machine.excess();
-        if excess > 0 || before.excess > 0 {
-            done.events.push(Event::Exceeds { group, excess });
-        }
+        done.events.extend(machine.size().map(|size| Event::Sized { group, size }));
         let keys = machine.changed();
         if !keys.is_empty() {
             done.events.push(Event::Changed { group, keys });

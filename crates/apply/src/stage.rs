@@ -36,6 +36,13 @@ use crate::trouble::Trouble;
 pub enum Task {
     /// All keys of the store may take so much from now on.
     Limit(Limit),
+    /// Set the size down to which a group evicts.
+    Quota {
+        /// The group.
+        group: GroupId,
+        /// Its part of the limit.
+        bytes: u64,
+    },
     /// Find out which keys are to go, since they take more than they may.
     ChooseVictims {
         /// The group.
@@ -110,7 +117,8 @@ impl Task {
     /// Whose order it has to keep.
     pub fn group(&self) -> GroupId {
         match self {
-            Self::ChooseVictims { group }
+            Self::Quota { group, .. }
+            | Self::ChooseVictims { group }
             | Self::BuildSnapshot { group }
             | Self::ReadChunk { group, .. }
             | Self::WriteChunk { group, .. }
@@ -289,7 +297,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             machine.set_limit(limit);
             // A small state is counted by this, a large one while there is nothing else to do.
             machine.count_expiring().map_err(|error| Trouble::of(group, &error))?;
-            done.events.push(Event::Exceeds { group, excess: machine.excess() });
+            done.events.extend(machine.size().map(|size| Event::Sized { group, size }));
         }
         Ok(())
     }
@@ -406,6 +414,12 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             Task::InstallSnapshot { group, meta } => self.install(group, meta, done),
             Task::Adopt(adopted) => self.adopt(*adopted, done),
             Task::Limit(limit) => return self.set_limit(limit, done),
+            Task::Quota { group, bytes } => {
+                self.prepare(group);
+                if let Some(machine) = self.machines.get_mut(group) {
+                    machine.set_quota(bytes);
+                }
+            }
             Task::ChooseVictims { group } => {
                 let victims = self.machines.get_mut(group).map(Machine::victims).transpose();
                 let victims = victims.map_err(|error| Trouble::of(group, &error))?;
@@ -500,6 +514,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         self.members.insert(group, (meta.membership_id, Arc::clone(&meta.membership)));
         let configuration = configuration(group, &machine);
         self.machines.insert(group, machine);
+        // So that its size is counted even if no entry follows.
+        self.prepare(group);
         self.stewarded.remove(group);
         done.events.push(Event::Stewarded { group, configuration });
         done.events.push(Event::Raised { group, level });

@@ -710,6 +710,10 @@ impl<E: Engine> ApplyStage<E> {
                     untidy |= more;
                     heard.keys = Some(keys);
                     self.node.set_keys(group, Some(keys));
+                    // An idle group would otherwise never count towards `maxmemory`.
+                    if let Some(size) = machine.size() {
+                        self.node.events.send(Input::Event(Event::Sized { group, size }));
+                    }
                 }
                 Err(error) => warn!(%group, %error, "cannot count keys with an expiry"),
             }

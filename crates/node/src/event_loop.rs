@@ -24,6 +24,7 @@ use crate::mailbox::{Inbox, Sender};
 use crate::memory::Governor;
 use crate::metrics::resident_bytes;
 use crate::reports::Reports;
+use crate::script_trace;
 use crate::scripts::Rehearse;
 use crate::shared::Shared;
 use crate::signals::News;
@@ -70,6 +71,8 @@ pub(crate) struct EventLoop {
     pub(crate) node: Arc<Shared>,
     changes: std::collections::BTreeMap<u64, oneshot::Sender<Result<(), ChangeFailure>>>,
     next_change: u64,
+    /// See [`Effect::Full`].
+    is_store_full: bool,
     outgrown_at: kontiki_types::Instant,
     /// Version of the atlas that connections see.
     atlas_shown: Option<u64>,
@@ -114,6 +117,7 @@ impl EventLoop {
             node,
             changes: std::collections::BTreeMap::new(),
             next_change: 0,
+            is_store_full: false,
             outgrown_at: kontiki_types::Instant(0),
             atlas_shown: None,
             retiring: None,
@@ -252,7 +256,9 @@ impl EventLoop {
                 core.persist_failed();
                 return Some(Ended::Failed(reason));
             }
-            Input::Rehearsed { group, rehearsal } => core.rehearsed(group, rehearsal),
+            Input::Rehearsed { group, rehearsal, trace } => {
+                core.rehearsed_with_trace(group, rehearsal, trace);
+            }
             Input::Again(reads) => core.again(reads),
             Input::ReadChunk { group, to, meta, offset, max } => {
                 self.chunks.push(Work::Task(Task::ReadChunk { group, to, meta, offset, max }));
@@ -382,7 +388,9 @@ impl EventLoop {
                     work.push(Work::Query { group, log_time, reads });
                 }
                 Effect::Rehearse { group, batch, term, log_time, pace, left, writes } => {
-                    let rehearse = Rehearse { group, batch, term, log_time, pace, left, writes };
+                    let is_full = self.is_store_full;
+                    let rehearse =
+                        Rehearse { group, batch, term, log_time, pace, left, is_full, writes };
                     self.scripts.send(rehearse);
                 }
                 Effect::Answer { caller, answer } => answers.push((caller, answer)),
@@ -442,6 +450,11 @@ impl EventLoop {
                 Effect::Limit(limit) => {
                     self.node.set_limit(limit);
                     work.push(Work::Task(Task::Limit(limit)));
+                }
+                Effect::Traced(trace) => script_trace::emit(&trace, &self.node),
+                Effect::Full(is_full) => self.is_store_full = is_full,
+                Effect::Quota { group, bytes } => {
+                    work.push(Work::Task(Task::Quota { group, bytes }))
                 }
                 Effect::ChooseVictims { group } => {
                     work.push(Work::Task(Task::ChooseVictims { group }));

@@ -10,7 +10,7 @@ use kontiki_raft::SnapshotMeta;
 use kontiki_replica::steward::Beginning;
 use kontiki_replica::{
     Ask, Caller, ChangeFailure, ChangeKind, ClientKind, FIRST_GROUP, Found, GroupStatus, Look,
-    Message, NodeInfo, Question, Rehearsal, Request, Target,
+    Message, NodeInfo, Question, Rehearsal, Request, ScriptTrace, Target,
 };
 use kontiki_shard::SlotSet;
 use kontiki_shard::balance::Loads;
@@ -46,7 +46,7 @@ pub(crate) enum Input {
     /// From a thread that makes something durable: it has failed, for this reason.
     PersistFailed(String),
     /// From the thread that runs scripts.
-    Rehearsed { group: GroupId, rehearsal: Rehearsal },
+    Rehearsed { group: GroupId, rehearsal: Rehearsal, trace: ScriptTrace },
     /// From a connection: reads that were put off until there is room for their replies.
     Again(Vec<Question>),
     /// From the throttle: it is this one's turn.

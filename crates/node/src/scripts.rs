@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use kontiki_kv::command::functions::{self, Fcall};
 use kontiki_kv::{Access, Base, Said, Spoiled, rehearse};
-use kontiki_replica::{Host, Pace, Rehearsal};
+use kontiki_replica::{Host, Pace, Rehearsal, ScriptTrace};
 use kontiki_script::{Control, Engine, STACK_BYTES, Stop};
 use kontiki_types::{GroupId, Index, LogTime, Term};
 use tracing::warn;
@@ -22,6 +22,7 @@ use crate::apply::States;
 use crate::input::{FailOnPanic, Input};
 use crate::mailbox::{Sender, mailbox};
 use crate::priority::yield_to_others;
+use crate::script_trace::Recorder;
 use crate::shared::Shared;
 
 /// Writes with scripts that are to be carried out over the state of a group.
@@ -33,6 +34,8 @@ pub(crate) struct Rehearse {
     pub(crate) pace: Pace,
     /// What is left to a slow one.
     pub(crate) left: Duration,
+    /// See [`Base::is_full`].
+    pub(crate) is_full: bool,
     pub(crate) writes: Vec<Bytes>,
 }
 
@@ -78,11 +81,16 @@ struct State<'a> {
     group: GroupId,
     /// Nobody else waits for this thread.
     may_wait: bool,
+    is_full: bool,
 }
 
 impl Base for State<'_> {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
         self.states.look(self.group, self.may_wait, look)
+    }
+
+    fn is_full(&self) -> bool {
+        self.is_full
     }
 }
 
@@ -94,6 +102,7 @@ struct Limits {
     begun: Instant,
     /// What runs, if it may run for long.
     running: Option<Arc<Running>>,
+    trace: Recorder,
 }
 
 /// The limits of a thread, which change from batch to batch, and its node.
@@ -123,8 +132,15 @@ impl Control for Shift {
     }
 
     fn called(&mut self, database: u8, words: &[Bytes]) {
-        self.1.metrics.statistics.count_in_script(words);
-        self.1.show_called(database, words);
+        self.0.borrow_mut().trace.called(&self.1, database, words);
+    }
+
+    fn log(&mut self, level: u8, text: String) {
+        self.0.borrow_mut().trace.log(level, text);
+    }
+
+    fn end_write(&mut self, is_final: bool) {
+        self.0.borrow_mut().trace.end_write(is_final);
     }
 
     fn receivers(&mut self, message: &Said) -> usize {
@@ -156,6 +172,7 @@ impl Runner {
             left: Duration::ZERO,
             begun: Instant::now(),
             running: None,
+            trace: Recorder::default(),
         };
         let limits = Rc::new(RefCell::new(limits));
         match Engine::new(self.node.random(), Shift(Rc::clone(&limits), Arc::clone(&self.node))) {
@@ -168,26 +185,29 @@ impl Runner {
     }
 
     fn run(&self, engine: &mut Option<(Engine, Rc<RefCell<Limits>>)>, work: Rehearse) {
-        let Rehearse { group, batch, term, log_time, pace, left, writes } = work;
+        let Rehearse { group, batch, term, log_time, pace, left, is_full, writes } = work;
         if engine.is_none() {
             *engine = self.engine();
         }
         let may_wait = pace == Pace::Slow;
         let engine = engine.as_mut().filter(|_| may_wait || !self.states.is_lent(group));
+        let mut trace = ScriptTrace::default();
         let (entry, fates) = match engine {
             Some((engine, limits)) => {
                 {
                     let mut limits = limits.borrow_mut();
                     (limits.pace, limits.left) = (pace, left);
                 }
-                let state = State { states: &*self.states, group, may_wait };
+                let state = State { states: &*self.states, group, may_wait, is_full };
                 let bytes_max = self.node.settings.entry_bytes_max();
-                rehearse(&state, engine, log_time, bytes_max, &writes)
+                let rehearsed = rehearse(&state, engine, log_time, bytes_max, &writes);
+                trace = limits.borrow_mut().trace.take();
+                rehearsed
             }
             None => (None, writes.iter().map(|_| Err(Spoiled::Slow)).collect()),
         };
         let rehearsal = Rehearsal { batch, term, entry, fates };
-        self.node.events.send(Input::Rehearsed { group, rehearsal });
+        self.node.events.send(Input::Rehearsed { group, rehearsal, trace });
     }
 
     /// Runs a script on a thread of its own.
@@ -203,7 +223,8 @@ impl Runner {
         if let Err(error) = thread.spawn(run) {
             warn!(%error, "cannot start a thread for a script");
             let rehearsal = Rehearsal { batch, term, entry: None, fates: vec![Err(Spoiled::Slow)] };
-            self.node.events.send(Input::Rehearsed { group, rehearsal });
+            let trace = ScriptTrace::default();
+            self.node.events.send(Input::Rehearsed { group, rehearsal, trace });
         }
     }
 }

@@ -112,11 +112,10 @@ impl Statistics {
         }
     }
 
-    /// Counts a command of a script. Its time is a part of the script's.
-    pub(crate) fn count_in_script(&self, words: &[Bytes]) {
-        let command = CommandId::of(words);
-        if let Some(calls) = command.and_then(|command| self.commands.get(command.place())) {
-            add(&calls.get_or_init(Box::default).calls, 1);
+    /// Counts calls of a command by scripts. Their time is a part of the script's.
+    pub(crate) fn count_in_script(&self, command: CommandId, count: u64) {
+        if let Some(calls) = self.commands.get(command.place()) {
+            add(&calls.get_or_init(Box::default).calls, count);
         }
     }
 

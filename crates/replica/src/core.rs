@@ -18,6 +18,7 @@ mod sleeping;
 mod space;
 #[cfg(test)]
 mod tests;
+mod usage;
 mod waking;
 mod work;
 
@@ -38,7 +39,7 @@ use kontiki_types::{
 };
 
 use crate::clock::WallClocks;
-use crate::effect::Effect;
+use crate::effect::{Effect, ScriptTrace};
 use crate::group::{Group, GroupConfig, GroupStatus, Node, Rehearsal, SCRIPT_MAX, State};
 use crate::peer::{Frame, FrameError, Frames, LimitSetting, PeerMessage, Taken};
 use crate::routed::{Returned, Routed, Why};
@@ -49,6 +50,7 @@ use crate::vocabulary::{
 };
 use crate::watch::Watch;
 use arrive::Arrival;
+use limit::Memory;
 use messages::Mail;
 use news::Gossip;
 use routing::Router;
@@ -116,6 +118,7 @@ pub struct Core {
     mail: Mail,
     /// How much the keys of the store may take. The latest word of any node holds.
     limit: LimitSetting,
+    memory: Memory,
     walls: WallClocks,
     taken: Taken,
     frames: Frames,
@@ -172,6 +175,7 @@ impl Core {
             gossip: Gossip::default(),
             mail: Mail::default(),
             limit: LimitSetting::default(),
+            memory: Memory::default(),
             walls: WallClocks::default(),
             taken: Taken::default(),
             frames: Frames::default(),
@@ -366,6 +370,7 @@ impl Core {
                 }
                 PeerMessage::Answer(asker, answer) => self.passed_answer(from, asker, answer),
                 PeerMessage::Asked(kind) => self.effects.push(Effect::Asked(kind)),
+                PeerMessage::Usage(groups) => self.receive_usage(groups),
                 PeerMessage::Hush => self.hush_here(),
                 PeerMessage::Work(work) => self.hear_work(from, work),
                 PeerMessage::Published(published) => self.hear_published(from, published),
@@ -479,7 +484,23 @@ impl Core {
 
     /// Answer to [`Effect::Rehearse`].
     pub fn rehearsed(&mut self, group: GroupId, rehearsal: Rehearsal) {
-        self.with(group, |group, node| group.rehearsed(rehearsal, node));
+        self.rehearsed_with_trace(group, rehearsal, ScriptTrace::default());
+    }
+
+    /// Answers [`Effect::Rehearse`]. `trace` comes back as [`Effect::Traced`] if the batch takes effect.
+    pub fn rehearsed_with_trace(
+        &mut self,
+        group: GroupId,
+        rehearsal: Rehearsal,
+        trace: ScriptTrace,
+    ) {
+        self.with(group, |group, node| group.rehearsed(rehearsal, trace, node));
+    }
+
+    /// Releases the messages of the [script entries that took effect](kontiki_kv::Machine::effective_scripts).
+    /// Call it before [`Core::applied`] reports these entries.
+    pub fn scripts_took_effect(&mut self, group: GroupId, entries: &[Index]) {
+        self.at(group, |group, node| group.scripts_took_effect(entries, node));
     }
 
     /// Reads that wait for log time to pass a key's expiry.
@@ -594,6 +615,7 @@ impl Core {
             }
             self.spread_news();
             self.tell_work();
+            self.gossip_usage();
             self.look_at_levels();
         }
     }
@@ -618,6 +640,7 @@ impl Core {
     /// list that is used again and again. Call it after a batch of inputs: what arrived together leaves
     /// together.
     pub fn flush(&mut self, effects: &mut Vec<Effect>) {
+        self.enforce_limit();
         self.settle_requests();
         self.look_after_requests();
         self.look_after_joints();
@@ -796,6 +819,7 @@ impl Core {
             frames: &mut self.frames,
             effects: &mut self.effects,
             reads_are_slow: self.reads_are_slow,
+            is_store_full: self.memory.is_full,
             places: &mut self.places,
             lagging: &mut self.lagging,
             returned: &mut self.returned,

@@ -1,9 +1,11 @@
 //! What a core has its driver do.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_kv::command::Read;
+use kontiki_kv::table::CommandId;
 use kontiki_kv::{EventFlags, Limit};
 use kontiki_raft::{Entries, Role, SnapshotMeta, WriteBatch};
 use kontiki_types::{GroupId, Index, Level, LogTime, Member, NodeId, Term};
@@ -35,6 +37,34 @@ impl Pace {
             Self::Urgent => Some(Self::URGENT),
             Self::Slow => None,
         }
+    }
+}
+
+/// The diagnostics of a batch of scripts. They are held back until the batch takes effect, since a script may be
+/// executed several times before that.
+#[derive(Debug, Default)]
+pub struct ScriptTrace {
+    /// How often each command was called, for `INFO commandstats`.
+    pub calls: BTreeMap<CommandId, u64>,
+    /// The commands for `MONITOR`, each with its database.
+    pub monitored: Vec<(u8, Vec<Bytes>)>,
+    /// The lines of `redis.log`, each with its level.
+    pub log: Vec<(u8, String)>,
+}
+
+impl ScriptTrace {
+    /// Returns whether nothing was recorded.
+    pub fn is_empty(&self) -> bool {
+        self.calls.is_empty() && self.monitored.is_empty() && self.log.is_empty()
+    }
+
+    /// Appends the trace of later scripts.
+    pub fn append(&mut self, later: Self) {
+        for (command, calls) in later.calls {
+            *self.calls.entry(command).or_default() += calls;
+        }
+        self.monitored.extend(later.monitored);
+        self.log.extend(later.log);
     }
 }
 
@@ -202,6 +232,8 @@ pub enum Effect {
     Asked(ClientKind),
     /// A script has taken effect that published this: hand it to the subscribers at all nodes.
     Said(Message),
+    /// Scripts have taken effect: emit their diagnostics.
+    Traced(Box<ScriptTrace>),
     /// A client of another node has published this message: hand it to the subscribers here.
     Publish(Message),
     /// The subscribers here may have missed messages: close their connections, so that they know.
@@ -210,6 +242,16 @@ pub enum Effect {
     Skipped,
     /// The keys of the store may take so much from now on.
     Limit(Limit),
+    /// The store has become full, or has room again. Scripts that are rehearsed from here on must see this through
+    /// [`kontiki_kv::Base::is_full`].
+    Full(bool),
+    /// Set the size down to which a group evicts. Precedes [`Effect::ChooseVictims`].
+    Quota {
+        /// The group.
+        group: GroupId,
+        /// Its part of `maxmemory`.
+        bytes: u64,
+    },
     /// Find out which keys of a group are to go, and call [`Core::victims`](crate::Core::victims).
     ChooseVictims {
         /// The group.

@@ -8,8 +8,10 @@
 //! effect, and the group gives it back to be routed again ([`crate::routed`]).
 
 mod change;
+mod expiry;
 mod lag;
 mod limit;
+mod outbox;
 mod reads;
 mod scripts;
 mod slow;
@@ -33,8 +35,10 @@ use crate::routed::{Returned, Routed, Why};
 use crate::vocabulary::{Answer, Ask, Caller, Failure, Question, Target};
 use crate::watch::Rest;
 use change::Change;
+use expiry::Ticks;
 use lag::Lag;
-use limit::Fullness;
+use limit::Eviction;
+use outbox::Outbox;
 use reads::Reads;
 use scripts::Scripts;
 use slow::Slow;
@@ -128,6 +132,8 @@ pub(crate) struct Node<'a> {
     pub(crate) effects: &'a mut Vec<Effect>,
     /// Whether it helps to know of reads ahead.
     pub(crate) reads_are_slow: bool,
+    /// Whether the store exceeds `maxmemory` and cannot evict.
+    pub(crate) is_store_full: bool,
     /// Where a group says that its leader or its voters changed.
     pub(crate) places: &'a mut Vec<GroupId>,
     /// Groups that have put off what they are to apply, and until when.
@@ -186,20 +192,18 @@ pub(crate) struct Group {
     raising: Index,
     /// When the next key expires, in log time.
     next_due: Option<LogTime>,
-    /// A tick is proposed and not applied.
-    ticking: bool,
-    /// No tick is proposed before: the last one was refused.
-    tick_not_before: Instant,
+    ticks: Ticks,
     writes: Writes,
     slow: Slow,
     scripts: Scripts,
+    outbox: Outbox,
     reads: Reads,
     change: Option<Change>,
     /// What the last comparison of the replicas came to here.
     checked: Option<Checked>,
     /// Until this is applied no other comparison is begun.
     checking: Index,
-    fullness: Fullness,
+    eviction: Eviction,
     /// When waiting requests are looked at next.
     retry_at: Instant,
     /// Log that is kept for followers that lag: its share of what the node keeps.
@@ -254,16 +258,16 @@ impl Group {
             level,
             raising: Index(0),
             next_due,
-            ticking: false,
-            tick_not_before: Instant(0),
+            ticks: Ticks::default(),
             writes: Writes::default(),
             slow: Slow::default(),
             scripts: Scripts::default(),
+            outbox: Outbox::default(),
             reads: Reads::default(),
             change: None,
             checked: None,
             checking: Index(0),
-            fullness: Fullness::default(),
+            eviction: Eviction::default(),
             retry_at: Instant::MAX,
             log_keep: config.log_keep_bytes,
             // A state that was just opened was read from the state engine: all of it is durable.
@@ -308,6 +312,11 @@ impl Group {
     /// Whether the replica has a leader and keeps up with it, or leads and can answer.
     pub(crate) fn has_arrived(&self) -> bool {
         self.is_removed() || self.raft.leader().is_some() && !self.is_behind() && self.has_applied()
+    }
+
+    /// Returns the index of the last applied entry.
+    pub(crate) fn applied_index(&self) -> Index {
+        self.applied.index
     }
 
     /// Whether the node has just started.
@@ -439,10 +448,10 @@ impl Group {
         }
         self.applied = applied;
         self.clock.advance(now, log_time);
-        let is_timed_anew = self.ticking || self.next_due != next_due;
+        let has_backlog = next_due.is_some_and(|due| due <= log_time);
+        let is_timed_anew =
+            self.ticks.applied(now, applied.index, has_backlog) || self.next_due != next_due;
         self.next_due = next_due;
-        // One tick may expire only a part of what is due: then another follows.
-        self.ticking = false;
         self.raft.applied(now, applied.index);
         if planted(Plant::LogPurgedTooFar) {
             self.engine_persisted(applied);
@@ -507,7 +516,7 @@ impl Group {
     /// A leader moves log time when a key is due, also when nobody writes (rule "log time").
     fn tick_log_time(&mut self, node: &mut Node<'_>) {
         let due = |group: &Self| group.next_due.is_some_and(|due| group.log_time(node.now) >= due);
-        let may = !self.ticking && self.tick_not_before <= node.now && !self.scripts.hold_others();
+        let may = self.ticks.earliest() <= node.now && !self.scripts.hold_others();
         if self.role == Role::Leader && may && due(self) {
             self.propose_tick(node);
         }
@@ -530,11 +539,10 @@ impl Group {
     fn own_deadline(&self, now: Instant) -> Instant {
         let mut deadline = self.retry_at;
         if self.role == Role::Leader
-            && !self.ticking
             && let Some(due) = self.next_due
         {
             let wait = due.0.saturating_sub(self.log_time(now).0);
-            let tick_at = (now + Duration::from_millis(wait)).max(self.tick_not_before);
+            let tick_at = (now + Duration::from_millis(wait)).max(self.ticks.earliest());
             deadline = deadline.min(tick_at);
         }
         deadline
@@ -603,6 +611,7 @@ impl Group {
                     self.look_at_voters();
                     node.places.push(self.id);
                 }
+                self.outbox.committed(&entries);
                 self.committed(entries, node);
             }
             Output::ReadReady { token, index } => self.read_ready(token, index, node),
@@ -644,7 +653,7 @@ impl Group {
         node.effects.push(Effect::Role { group: self.id, role, term, leader });
         self.look_at_voters();
         if other_leader {
-            self.ticking = false;
+            self.ticks = Ticks::default();
             self.checking = Index(0);
             self.forget_scripts();
             self.raising = Index(0);
@@ -672,6 +681,7 @@ impl Group {
         self.handed = self.handed.max(applied.index);
         self.persisted = self.persisted.max(applied.index);
         self.outcomes_skipped();
+        self.outbox.skipped(applied.index);
         self.applied(now, applied, log_time, next_due);
     }
 

@@ -35,12 +35,12 @@ pub use connection::{
     CrossSlot, Description, Host, KillFilter, Pause, Port, QueueBudget, Redirect, Refused,
     SlowCall, StampedWrite, native_command, quoted, reply_bytes, reply_too_large,
 };
-pub use effect::{Effect, Pace};
+pub use effect::{Effect, Pace, ScriptTrace};
 pub use group::{GroupConfig, GroupStatus, Rehearsal, level_of};
 pub use mover::{Found, Look, Mover, MoverLimits, MoverOutput, Report};
 pub use peer::{
-    Asker, EventSetting, Frame, FrameError, Led, LedGroup, Life, LimitSetting, News, PEER_VERSION,
-    Passed, PassedAnswer, PassedAsk, PeerMessage, Published, Refusal,
+    Asker, EventSetting, Frame, FrameError, GroupUsage, Led, LedGroup, Life, LimitSetting, News,
+    PEER_VERSION, Passed, PassedAnswer, PassedAsk, PeerMessage, Published, Refusal,
 };
 pub use subscriptions::{Heard, Message, Subscriptions, Topic};
 pub use tracking::{Tracking, TrackingNews, TrackingOptions};

@@ -13,6 +13,7 @@ mod frames;
 mod news;
 mod passed;
 mod published;
+mod usage;
 
 use core::ops::Range;
 use std::collections::VecDeque;
@@ -30,6 +31,7 @@ pub(crate) use frames::Frames;
 pub use news::{EventSetting, Led, LedGroup, Life, LimitSetting, News};
 pub use passed::{Asker, Passed, PassedAnswer, PassedAsk};
 pub use published::Published;
+pub use usage::GroupUsage;
 
 /// The version of the frame format this build speaks.
 pub const PEER_VERSION: u8 = 3;
@@ -76,6 +78,8 @@ pub enum PeerMessage {
     Work(Vec<(Slot, u32)>),
     /// A message between clients. Only for nodes that say how many they have sent.
     Published(Published),
+    /// The memory usage of groups that the sender leads. Only for nodes that support cluster version 3.
+    Usage(Vec<GroupUsage>),
 }
 
 /// Bytes that are no frame of this version.
@@ -116,6 +120,7 @@ const ASKED: u8 = 10;
 const HUSH: u8 = 11;
 const WORK: u8 = 12;
 const PUBLISHED: u8 = 13;
+const USAGE: u8 = 14;
 
 /// Where the checksum stands, and what it covers begins.
 const CHECKSUM: Range<usize> = 1..5;
@@ -356,6 +361,7 @@ impl Frame {
             HUSH => PeerMessage::Hush,
             WORK => PeerMessage::Work(self.work(end)?),
             PUBLISHED => self.published(end)?,
+            USAGE => self.usage(end)?,
             _ => return self.bad("unknown kind of message"),
         };
         self.at = end;

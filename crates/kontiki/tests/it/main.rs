@@ -22,6 +22,7 @@ mod native;
 mod pages;
 mod pipelines;
 mod redis_clients;
+mod script_effects;
 mod shards;
 mod unread;
 mod upgrade;

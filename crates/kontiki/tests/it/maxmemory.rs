@@ -91,3 +91,64 @@ fn a_full_store_takes_what_needs_no_memory() {
     limit(&cluster, "0", "noeviction");
     assert_eq!(client.text(&["SET", "n", &"x".repeat(5000)]), "OK");
 }
+
+/// Hash tags of the three groups.
+const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
+
+fn is_oom(client: &mut Client, command: &[&str]) -> bool {
+    client.run(command).is_err_and(|error| error.starts_with("OOM command not allowed"))
+}
+
+#[test]
+fn one_queue_may_fill_a_sharded_store_and_workers_can_drain_it() {
+    const WORK: &str =
+        "local job = redis.call('LPOP', KEYS[1]) redis.call('INCR', KEYS[2]) return #job";
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    limit(&cluster, "1000000", "noeviction");
+    let mut client = cluster.client(0);
+    let (queue, job) = ("{b}queue", "x".repeat(10_000));
+    let jobs = (0..200).take_while(|_| !is_oom(&mut client, &["RPUSH", queue, &job])).count();
+    assert!((90..=110).contains(&jobs), "{jobs} jobs of 10,000 bytes");
+    // So that the store stays full while some jobs are popped.
+    limit(&cluster, "500000", "noeviction");
+    for tag in TAGS {
+        let set = ["SET", &format!("{tag}other"), "1"];
+        until("a refusal in every group", || is_oom(&mut client, &set).then_some(()));
+    }
+    assert!(is_oom(&mut client, &["MSET", "{b}new", "1", "{a}new", "1"]));
+    for counter in ["{b}done", "{a}done"] {
+        let with = |script| ["EVAL", script, "2", queue, counter];
+        assert_eq!(client.text(&with(WORK)), "10000");
+        assert!(is_oom(&mut client, &with("return redis.call('INCR', KEYS[2])")));
+        let caught = with("return redis.pcall('INCR', KEYS[2]).err");
+        assert!(client.text(&caught).starts_with("OOM"));
+        assert!(is_oom(&mut client, &with("#!lua\nreturn redis.call('LPOP', KEYS[1])")));
+        assert_eq!(client.text(&with("#!lua flags=no-writes\nreturn 1")), "1");
+        let exempt = with("#!lua flags=allow-oom\nreturn redis.call('INCR', KEYS[2])");
+        assert_eq!(client.text(&exempt), "2");
+    }
+    assert_eq!(client.text(&["LLEN", queue]), (jobs - 2).to_string());
+    client.text(&["DEL", queue]);
+    until("room in another group", || client.run(&["SET", "{c}new", "1"]).ok());
+}
+
+#[test]
+fn a_group_without_evictable_keys_grows_at_the_cost_of_others() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    limit(&cluster, "1000000", "volatile-lru");
+    let mut client = cluster.client(0);
+    let value = "x".repeat(10_000);
+    for key in 0..80 {
+        client.text(&["SET", &format!("{{a}}cached:{key}"), &value, "EX", "1000"]);
+    }
+    assert_eq!(client.text(&["DBSIZE"]), "80", "one group may use more than a third");
+    for _ in 0..80 {
+        client.text(&["RPUSH", "{b}queue", &value]);
+    }
+    let keys = || client.text(&["DBSIZE"]).parse::<u32>().ok().filter(|keys| *keys <= 21);
+    assert!(until("evictions", keys) >= 15);
+    let push = ["RPUSH", "{b}queue", &value];
+    until("a refusal", || is_oom(&mut client, &push).then_some(()));
+}

@@ -194,7 +194,10 @@ impl Write {
                 });
                 writes.any(Self::needs_memory)
             }
-            Self::Joint { step } => matches!(&**step, JointStep::Hold { frees: false, .. }),
+            // The limit is store-wide, so the coordinator can judge the whole write. Scripts are judged as they run.
+            Self::Joint { step } => {
+                matches!(&**step, JointStep::Decide(decision) if decision.write.needs_memory())
+            }
             Self::PutIfVersion { .. } | Self::PutForm { .. } => true,
             Self::FlushSlots { .. } | Self::Steward { .. } => false,
         }

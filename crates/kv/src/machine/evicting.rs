@@ -1,4 +1,4 @@
-//! Keeping the keys of a group within its part of the store's limit.
+//! Eviction: keeps the keys of a group within its quota of `maxmemory`.
 //!
 //! Every machine knows how much its keys take. The leader's one names the keys that are to go, and an entry of the log
 //! deletes them, so that all replicas have the same keys.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki_types::{Index, SLOTS, Slot};
+use kontiki_types::Slot;
 
 use super::Machine;
 use crate::batch::Batch;
@@ -38,8 +38,8 @@ pub(super) struct Limited {
     limit: Limit,
     /// When keys were used.
     pub(super) uses: Option<Uses>,
-    /// Slots that are served, as of this entry of the steward.
-    served: Option<(Index, u64)>,
+    /// The group's part of the limit; `None`: all of it.
+    quota: Option<u64>,
     /// Keys that were evicted since the machine was opened.
     evicted: u64,
 }
@@ -60,6 +60,7 @@ impl<S: Store> Machine<S> {
             return;
         }
         self.limited.limit = limit;
+        self.limited.quota = None;
         let sizes = &mut self.tables.slots.sizes;
         match limit.bytes {
             0 => *sizes = None,
@@ -82,20 +83,16 @@ impl<S: Store> Machine<S> {
         self.limited.evicted
     }
 
-    /// By how much the keys exceed the group's part of the limit: as much as it has of all slots.
+    /// Sets the group's part of the limit, which depends on what other groups take. It lasts until the limit changes.
+    pub fn set_quota(&mut self, bytes: u64) {
+        self.limited.quota = Some(bytes);
+    }
+
+    /// Returns by how many bytes the keys exceed the group's [quota](Machine::set_quota), or the whole limit if no
+    /// quota is set.
     pub fn excess(&mut self) -> u64 {
-        let (limit, Some(size)) = (self.limited.limit.bytes, self.size()) else { return 0 };
-        let Some(steward) = &self.steward else { return size.saturating_sub(limit) };
-        let served = match self.limited.served {
-            Some((at, served)) if at == self.stewarded => served,
-            _ => {
-                let is_served = |slot: &Slot| steward.gate(*slot) != Gate::Away;
-                (0..SLOTS).filter_map(Slot::new).filter(is_served).count() as u64
-            }
-        };
-        self.limited.served = Some((self.stewarded, served));
-        let part = u128::from(limit) * u128::from(served) / u128::from(SLOTS);
-        size.saturating_sub(part as u64)
+        let quota = self.limited.quota.unwrap_or(self.limited.limit.bytes);
+        self.size().map_or(0, |size| size.saturating_sub(quota))
     }
 
     /// Some keys that are to go, with their versions, so that the rest fits. None if the policy finds none.

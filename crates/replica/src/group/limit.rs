@@ -1,4 +1,4 @@
-//! What a leader does when the keys of its group take more than they may.
+//! A leader's part in `maxmemory`: it evicts keys down to the group's quota, and refuses writes in a full store.
 
 use bytes::Bytes;
 use kontiki_kv::Proposal;
@@ -7,55 +7,50 @@ use kontiki_types::{Index, Level, LogTime};
 use super::{Group, Node};
 use crate::effect::Effect;
 
-/// How full the group is.
+/// The eviction in progress. There is at most one.
 #[derive(Debug, Default)]
-pub(super) struct Fullness {
-    /// Bytes that are too many.
-    excess: u64,
-    /// Whether no key can go.
-    is_full: bool,
-    /// Whether the apply stage chooses keys that are to go.
-    is_choosing: bool,
-    /// Until this is applied no others are chosen.
+pub(super) struct Eviction {
+    /// The quota for which the apply stage is choosing victims.
+    choosing_for: Option<u64>,
+    /// Until this is applied no other victims are chosen.
     evicting: Index,
 }
 
 impl Group {
-    /// The keys take so many bytes more than they may. `may_evict`: some of them may go.
-    pub(crate) fn exceeds(&mut self, excess: u64, may_evict: bool, node: &mut Node<'_>) {
-        self.fullness.excess = excess;
-        self.fullness.is_full = excess > 0 && (self.fullness.is_full || !may_evict);
-        if excess > 0
-            && may_evict
-            && self.is_leader()
-            && self.level >= Level::SECOND
-            && !self.fullness.is_choosing
-            && self.applied.index >= self.fullness.evicting
+    /// Starts to evict keys until the group takes at most `quota` bytes, unless an eviction is in progress.
+    pub(crate) fn evict_to(&mut self, quota: u64, node: &mut Node<'_>) {
+        if self.enforces_limit()
+            && self.eviction.choosing_for.is_none()
+            && self.applied.index >= self.eviction.evicting
         {
-            self.fullness.is_choosing = true;
+            self.eviction.choosing_for = Some(quota);
+            node.effects.push(Effect::Quota { group: self.id, bytes: quota });
             node.effects.push(Effect::ChooseVictims { group: self.id });
         }
     }
 
-    /// These keys are to go; none if none can.
-    pub(crate) fn victims(&mut self, victims: Vec<(Bytes, u64)>, node: &mut Node<'_>) {
-        self.fullness.is_choosing = false;
-        self.fullness.is_full = victims.is_empty() && self.fullness.excess > 0;
+    /// Proposes the eviction of `victims`, if there are any. Returns the quota for which they were chosen.
+    pub(crate) fn victims(
+        &mut self,
+        victims: Vec<(Bytes, u64)>,
+        node: &mut Node<'_>,
+    ) -> Option<u64> {
         if !victims.is_empty() && self.is_leader() {
             let proposal = Proposal::evict(LogTime(0), victims).to_bytes();
             if let Ok(id) = self.propose(&proposal, node) {
-                self.fullness.evicting = id.index;
+                self.eviction.evicting = id.index;
             }
         }
+        self.eviction.choosing_for.take()
     }
 
-    /// Whether the leader refuses writes that need memory. Nodes of older versions would not know the reason.
-    pub(super) fn is_full(&self) -> bool {
-        self.fullness.is_full && self.is_leader() && self.level >= Level::SECOND
+    /// Returns whether a write is refused because the store is full.
+    pub(super) fn has_no_memory_for(&self, proposal: &Bytes, node: &Node<'_>) -> bool {
+        node.is_store_full && self.enforces_limit() && Proposal::needs_memory(proposal)
     }
 
-    /// Whether a write is refused for that.
-    pub(super) fn has_no_memory_for(&self, proposal: &Bytes) -> bool {
-        self.is_full() && Proposal::needs_memory(proposal)
+    /// Nodes of the first cluster version know neither evictions nor the refusal.
+    fn enforces_limit(&self) -> bool {
+        self.is_leader() && self.level >= Level::SECOND
     }
 }

@@ -22,7 +22,7 @@ use kontiki_raft::Reason;
 use kontiki_types::{ClientId, Index, Instant, NodeId, Seq, Term};
 
 use super::{Group, Node};
-use crate::effect::{Effect, Pace};
+use crate::effect::{Effect, Pace, ScriptTrace};
 use crate::peer::Refusal;
 
 type Id = (ClientId, Seq);
@@ -66,8 +66,6 @@ struct Taken {
     at: Instant,
     /// How often it was spoiled.
     tries: u32,
-    /// The messages of the script, which leave if it takes effect.
-    said: Vec<Said>,
 }
 
 #[derive(Debug)]
@@ -76,6 +74,8 @@ struct Batch {
     writes: Vec<Taken>,
     /// Where its entry is, once it has one.
     entry: Option<Index>,
+    /// Whether the store was full when the batch began.
+    was_full: bool,
 }
 
 /// The writes with scripts that this node has as the leader.
@@ -140,8 +140,7 @@ impl Group {
             return false;
         }
         if self.scripts.known.insert(id) {
-            let taken =
-                Taken { id, from, proposal: proposal.clone(), at, tries: 0, said: Vec::new() };
+            let taken = Taken { id, from, proposal: proposal.clone(), at, tries: 0 };
             self.scripts.waiting.push_back(taken);
         }
         true
@@ -192,20 +191,35 @@ impl Group {
             left: SCRIPT_MAX.saturating_sub(node.now.since(first)),
             writes: writes.iter().map(|taken| taken.proposal.clone()).collect(),
         });
-        scripts.batches.insert(scripts.last, Batch { pace, writes, entry: None });
+        scripts.batches.insert(
+            scripts.last,
+            Batch { pace, writes, entry: None, was_full: node.is_store_full },
+        );
     }
 
     /// A batch was rehearsed.
-    pub(crate) fn rehearsed(&mut self, rehearsal: Rehearsal, node: &mut Node<'_>) {
+    pub(crate) fn rehearsed(
+        &mut self,
+        rehearsal: Rehearsal,
+        trace: ScriptTrace,
+        node: &mut Node<'_>,
+    ) {
         if rehearsal.term != self.term || !self.is_leader() {
             return;
         }
         let Some(batch) = self.scripts.batches.remove(&rehearsal.batch) else { return };
-        let Batch { pace, writes, .. } = batch;
+        let Batch { pace, writes, was_full, .. } = batch;
         let mut carried_out = Vec::new();
+        let mut side_effects = Vec::new();
+        if !trace.is_empty() {
+            side_effects.push(Effect::Traced(Box::new(trace)));
+        }
         for (mut taken, fate) in writes.into_iter().zip(rehearsal.fates) {
             match fate {
-                Ok(said) => carried_out.push(Taken { said, ..taken }),
+                Ok(said) => {
+                    side_effects.extend(said.into_iter().map(|said| Effect::Said(said.into())));
+                    carried_out.push(taken);
+                }
                 Err(Spoiled::Slow) => {
                     taken.tries = 0;
                     self.scripts.slow.push_back(taken);
@@ -214,14 +228,17 @@ impl Group {
             }
         }
         if let Some(entry) = rehearsal.entry {
-            let has_memory = !entry.needs_memory || !self.is_full();
+            // A rehearsal that knows of a full store refuses single commands instead.
+            let has_memory = !entry.needs_memory || !was_full;
             match has_memory.then(|| self.propose(&entry.proposal, node)) {
                 None => self.refuse_scripts(carried_out, Refusal::OutOfMemory, node),
                 Some(Ok(id)) => {
                     for from in carried_out.iter().filter_map(|taken| taken.from) {
                         self.raft.commit_is_awaited(from, id.index);
                     }
-                    let batch = Batch { pace, writes: carried_out, entry: Some(id.index) };
+                    self.outbox.proposed(id, side_effects);
+                    let batch =
+                        Batch { pace, writes: carried_out, entry: Some(id.index), was_full };
                     self.scripts.batches.insert(rehearsal.batch, batch);
                 }
                 Some(Err(Reason::StorageFull)) => {
@@ -252,6 +269,11 @@ impl Group {
         }
     }
 
+    /// Releases the side effects of script entries that have taken effect, if this node proposed them.
+    pub(crate) fn scripts_took_effect(&mut self, entries: &[Index], node: &mut Node<'_>) {
+        node.effects.extend(entries.iter().flat_map(|index| self.outbox.take(*index)));
+    }
+
     /// More is applied. `stale`: the writes whose entries had no effect since what they read has changed.
     pub(super) fn look_at_scripts(&mut self, stale: &BTreeSet<Id>, node: &mut Node<'_>) {
         if self.scripts.known.is_empty() {
@@ -270,7 +292,6 @@ impl Group {
                 writes.into_iter().partition(|taken| stale.contains(&taken.id));
             for taken in done {
                 self.scripts.known.remove(&taken.id);
-                node.effects.extend(taken.said.into_iter().map(|said| Effect::Said(said.into())));
             }
             self.scripts.again(again, pace);
         }

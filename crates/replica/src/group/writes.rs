@@ -232,7 +232,7 @@ impl Group {
         {
             return Given::Later;
         }
-        if self.has_no_memory_for(&pending.proposal) {
+        if self.has_no_memory_for(&pending.proposal, node) {
             return match pending.attempts {
                 0 => Given::Refused(Failure::OutOfMemory),
                 _ => Given::Later,
@@ -315,11 +315,11 @@ impl Group {
     /// Proposes an entry that only moves log time.
     pub(super) fn propose_tick(&mut self, node: &mut Node<'_>) {
         let tick = Proposal::tick(kontiki_types::LogTime(0)).to_bytes();
-        self.ticking = self.propose(&tick, node).is_ok();
-        if !self.ticking {
+        match self.propose(&tick, node) {
+            Ok(id) => self.ticks.proposed(node.now, id.index),
             // Refused, for example since the disk is full: the key stays due meanwhile, and a node
             // that tried again at once would do nothing else.
-            self.tick_not_before = node.now + self.config.retry_interval;
+            Err(_) => self.ticks.retry_at(node.now + self.config.retry_interval),
         }
     }
 
@@ -364,7 +364,7 @@ impl Group {
             // The sender repeats the write, as after a change of leaders.
             return node.frames.to(from).refused(self.id, id.0, id.1, Refusal::NotLeader);
         }
-        if self.has_no_memory_for(proposal) {
+        if self.has_no_memory_for(proposal, node) {
             let frames = node.frames.to(from);
             return frames.refused(self.id, id.0, id.1, Refusal::OutOfMemory);
         }
@@ -419,6 +419,8 @@ impl Group {
         let (mut sent_back, mut given_back) = (false, false);
         let mut stale = BTreeSet::new();
         for outcome in outcomes {
+            // If the entry took effect, its side effects were released before.
+            self.outbox.take(outcome.index);
             let id = (outcome.client, outcome.seq);
             #[cfg(feature = "plants")]
             let id = self.waits_for_index(id, outcome.index);

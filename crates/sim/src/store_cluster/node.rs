@@ -520,6 +520,9 @@ impl Running {
                 self.happenings.push(Happening::Role { group, role, term, leader });
             }
             Effect::Limit(limit) => queue.push_back(Work::Task(Task::Limit(limit))),
+            Effect::Quota { group, bytes } => {
+                queue.push_back(Work::Task(Task::Quota { group, bytes }));
+            }
             Effect::ChooseVictims { group } => {
                 queue.push_back(Work::Task(Task::ChooseVictims { group }));
             }
@@ -554,6 +557,8 @@ impl Running {
             | Effect::Forget(_)
             | Effect::Publish(_)
             | Effect::Said(_)
+            | Effect::Traced(_)
+            | Effect::Full(_)
             | Effect::Missed
             | Effect::Events(_)
             | Effect::Skipped
