@@ -12,7 +12,8 @@ use kontiki_types::DATABASES;
 use mlua::{Lua, MultiValue, Result, Value};
 
 use crate::convert::{Protocol, error, value};
-use crate::failure::Failure;
+use crate::failure::{Failure, clipped};
+use crate::memory::Charge;
 use crate::numbers;
 use crate::watch::{Stop, Watch};
 
@@ -40,16 +41,27 @@ impl Calls {
         rehearsal: &mut Rehearsal<'_>,
         ends: bool,
     ) -> Result<Value> {
-        let (reply, was_counted) = match words(args) {
+        // Commands are not charged fuel, so each one may have been long.
+        self.watch.check()?;
+        let mut charge = Charge::new(lua, &self.watch);
+        let effects = rehearsal.effect_count();
+        let (reply, was_counted) = match words(args, &mut charge)? {
             Ok(words) => (self.carry_out(&words, rehearsal)?, true),
             Err(refusal) => (error(refusal.as_bytes()), false),
         };
+        if rehearsal.effect_count() > effects {
+            charge.retain();
+        } else {
+            drop(charge);
+        }
         if let Reply::Error(text) = &reply
             && ends
         {
-            return Err(mlua::Error::external(Failure::Reply(text.clone())));
+            return Err(mlua::Error::external(Failure::Reply(Bytes::copy_from_slice(clipped(
+                text,
+            )))));
         }
-        let value = value(lua, &reply, self.protocol.get())?;
+        let value = value(lua, &self.watch, &reply, self.protocol.get())?;
         if let (Reply::Error(_), Value::Table(table)) = (&reply, &value)
             && was_counted
         {
@@ -141,7 +153,7 @@ impl Calls {
     }
 
     /// The next number of a fixed series (SplitMix64).
-    fn random(&self) -> u64 {
+    pub(crate) fn random(&self) -> u64 {
         let seed = self.seed.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
         self.seed.set(seed);
         let mixed = (seed ^ seed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -167,18 +179,26 @@ fn is_any(word: &[u8], names: &[&str]) -> bool {
     names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// The arguments of a command.
-pub(crate) fn words(args: &MultiValue) -> std::result::Result<Vec<Bytes>, &'static str> {
+/// Copies the arguments of a command. The inner error is the reply to invalid ones.
+///
+/// # Errors
+/// The script was stopped.
+pub(crate) fn words(
+    args: &MultiValue,
+    charge: &mut Charge<'_>,
+) -> Result<std::result::Result<Vec<Bytes>, &'static str>> {
     if args.is_empty() {
-        return Err("ERR Please specify at least one argument for this redis lib call");
+        return Ok(Err("ERR Please specify at least one argument for this redis lib call"));
     }
+    let length = |arg: &Value| arg.as_string().map_or(0, |text| text.as_bytes().len());
+    charge.add_output(args.iter().map(|arg| size_of::<Bytes>() + length(arg)).sum())?;
     let word = |arg: &Value| match arg {
         Value::String(text) => Ok(Bytes::copy_from_slice(&text.as_bytes())),
         Value::Integer(number) => Ok(numbers::whole(*number, 17).into()),
         Value::Number(number) => Ok(numbers::format(*number, 17).into()),
         _ => Err("ERR Lua redis lib command arguments must be strings or integers"),
     };
-    args.iter().map(word).collect()
+    Ok(args.iter().map(word).collect())
 }
 
 /// The command that these words ask for, if a script may use it.

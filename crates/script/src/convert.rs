@@ -2,9 +2,12 @@
 
 use bytes::Bytes;
 use kontiki_kv::Reply;
-use mlua::{Lua, Result, Table, Value};
+use mlua::{Lua, LuaString, Result, Table, Value};
 
+use crate::failure::{clipped, refuse};
+use crate::memory::Charge;
 use crate::numbers;
+use crate::watch::Watch;
 
 /// Deeper values of a script are refused: a reply is read by recursion at every replica.
 const DEPTH_MAX: usize = 100;
@@ -27,7 +30,8 @@ fn line(text: &[u8]) -> Bytes {
 }
 
 /// A reply as a script sees it.
-pub(crate) fn value(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Value> {
+pub(crate) fn value(lua: &Lua, watch: &Watch, reply: &Reply, protocol: Protocol) -> Result<Value> {
+    watch.spend(1)?;
     let string = |bytes: &[u8]| Ok(Value::String(lua.create_string(bytes)?));
     let tagged = |tag: &str, value: Value| {
         let table = lua.create_table()?;
@@ -38,7 +42,7 @@ pub(crate) fn value(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Valu
     let list = |items: &mut dyn Iterator<Item = &Reply>| {
         let table = lua.create_table()?;
         for (at, item) in items.enumerate() {
-            table.raw_set(at + 1, value(lua, item, protocol)?)?;
+            table.raw_set(at + 1, value(lua, watch, item, protocol)?)?;
         }
         Ok(Value::Table(table))
     };
@@ -73,7 +77,7 @@ pub(crate) fn value(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Valu
         Reply::Set(items) if is_new => {
             let set = lua.create_table()?;
             for item in items {
-                set.raw_set(value(lua, item, protocol)?, true)?;
+                set.raw_set(value(lua, watch, item, protocol)?, true)?;
             }
             tagged("set", Value::Table(set))
         }
@@ -81,7 +85,7 @@ pub(crate) fn value(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Valu
         Reply::Map(pairs) | Reply::Keyed(pairs) if is_new => {
             let map = lua.create_table()?;
             for (key, item) in pairs {
-                map.raw_set(value(lua, key, protocol)?, value(lua, item, protocol)?)?;
+                map.raw_set(value(lua, watch, key, protocol)?, value(lua, watch, item, protocol)?)?;
             }
             tagged("map", Value::Table(map))
         }
@@ -98,78 +102,84 @@ pub(crate) fn value(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Valu
     }
 }
 
-/// What a script has returned, as a reply. Truth values are such only once it has chosen RESP3.
+/// Converts what a script has returned. Booleans stay booleans only once it has chosen RESP3.
+///
+/// A table or string that occurs many times is copied each time, so `charge` grows with every element.
 ///
 /// # Errors
-/// The reply for a value that is none.
-pub(crate) fn reply(value: &Value, protocol: Protocol) -> std::result::Result<Reply, Reply> {
-    reply_at(value, protocol, 0)
+/// The script was stopped, or the value is nested too deeply.
+pub(crate) fn reply(value: &Value, protocol: Protocol, charge: &mut Charge<'_>) -> Result<Reply> {
+    Replies { protocol, charge }.reply(value, 0)
 }
 
-fn reply_at(value: &Value, protocol: Protocol, depth: usize) -> std::result::Result<Reply, Reply> {
-    if depth > DEPTH_MAX {
-        return Err(error(b"ERR reached lua stack limit"));
-    }
-    Ok(match value {
-        Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
-        Value::Integer(number) => Reply::Integer(*number),
-        Value::Number(number) => Reply::Integer(numbers::integer(*number)),
-        Value::Boolean(value) if protocol == Protocol::Resp3 => Reply::Boolean(*value),
-        Value::Boolean(true) => Reply::Integer(1),
-        Value::Table(table) => table_reply(table, protocol, depth)?,
-        _ => Reply::Nil,
-    })
-}
-
-fn table_reply(
-    table: &Table,
+struct Replies<'a, 'b> {
     protocol: Protocol,
-    depth: usize,
-) -> std::result::Result<Reply, Reply> {
-    let field = |name: &str| table.raw_get::<Value>(name).unwrap_or(Value::Nil);
-    if let Value::String(text) = field("err") {
-        return Ok(error(&text.as_bytes()));
-    }
-    if let Value::String(text) = field("ok") {
-        return Ok(Reply::Status(line(&text.as_bytes())));
-    }
-    match field("double") {
-        Value::Number(number) => return Ok(Reply::Double(number)),
-        Value::Integer(number) => return Ok(Reply::Double(number as f64)),
-        _ => {}
-    }
-    if let Value::String(digits) = field("big_number") {
-        return Ok(Reply::BigNumber(line(&digits.as_bytes())));
-    }
-    if let Value::Table(verbatim) = field("verbatim_string")
-        && let Ok(Value::String(text)) = verbatim.raw_get("string")
-    {
-        return Ok(Reply::Verbatim(Bytes::copy_from_slice(&text.as_bytes())));
-    }
-    if let Value::Table(map) = field("map") {
-        let mut pairs = Vec::new();
-        for pair in map.pairs::<Value, Value>() {
-            let (key, value) = pair.map_err(|failed| error(format!("ERR {failed}").as_bytes()))?;
-            pairs.push((
-                reply_at(&key, protocol, depth + 1)?,
-                reply_at(&value, protocol, depth + 1)?,
-            ));
+    charge: &'a mut Charge<'b>,
+}
+
+impl Replies<'_, '_> {
+    fn reply(&mut self, value: &Value, depth: usize) -> Result<Reply> {
+        if depth > DEPTH_MAX {
+            return Err(refuse("ERR reached lua stack limit"));
         }
-        return Ok(Reply::Map(pairs));
+        // The element's slot, in a vector that grows by doubling from a capacity of four.
+        self.charge.add(size_of::<Reply>() * if value.is_table() { 4 } else { 2 })?;
+        Ok(match value {
+            Value::String(text) => Reply::Bulk(self.copy(text, Bytes::copy_from_slice)?),
+            Value::Integer(number) => Reply::Integer(*number),
+            Value::Number(number) => Reply::Integer(numbers::integer(*number)),
+            Value::Boolean(value) if self.protocol == Protocol::Resp3 => Reply::Boolean(*value),
+            Value::Boolean(true) => Reply::Integer(1),
+            Value::Table(table) => self.table(table, depth + 1)?,
+            _ => Reply::Nil,
+        })
     }
-    if let Value::Table(set) = field("set") {
+
+    fn copy(&mut self, text: &LuaString, copy: fn(&[u8]) -> Bytes) -> Result<Bytes> {
+        let text = text.as_bytes();
+        self.charge.add_output(text.len())?;
+        Ok(copy(&text))
+    }
+
+    /// Converts a table whose elements are at `depth`.
+    fn table(&mut self, table: &Table, depth: usize) -> Result<Reply> {
+        let field = |name: &str| table.raw_get::<Value>(name);
+        if let Value::String(text) = field("err")? {
+            return self.copy(&text, line).map(Reply::Error);
+        }
+        if let Value::String(text) = field("ok")? {
+            return self.copy(&text, line).map(Reply::Status);
+        }
+        match field("double")? {
+            Value::Number(number) => return Ok(Reply::Double(number)),
+            Value::Integer(number) => return Ok(Reply::Double(number as f64)),
+            _ => {}
+        }
+        if let Value::String(digits) = field("big_number")? {
+            return self.copy(&digits, line).map(Reply::BigNumber);
+        }
+        if let Value::Table(verbatim) = field("verbatim_string")?
+            && let Value::String(text) = verbatim.raw_get("string")?
+        {
+            return self.copy(&text, Bytes::copy_from_slice).map(Reply::Verbatim);
+        }
+        if let Value::Table(map) = field("map")? {
+            let pairs = map.pairs::<Value, Value>().map(|pair| {
+                let (key, value) = pair?;
+                Ok((self.reply(&key, depth)?, self.reply(&value, depth)?))
+            });
+            return pairs.collect::<Result<_>>().map(Reply::Map);
+        }
+        if let Value::Table(set) = field("set")? {
+            let items = set.pairs::<Value, Value>().map(|pair| self.reply(&pair?.0, depth));
+            return items.collect::<Result<_>>().map(Reply::Set);
+        }
         let mut items = Vec::new();
-        for pair in set.pairs::<Value, Value>() {
-            let (item, _) = pair.map_err(|failed| error(format!("ERR {failed}").as_bytes()))?;
-            items.push(reply_at(&item, protocol, depth + 1)?);
-        }
-        return Ok(Reply::Set(items));
-    }
-    let mut items = Vec::new();
-    loop {
-        match table.raw_get::<Value>(items.len() + 1) {
-            Ok(Value::Nil) | Err(_) => return Ok(Reply::Array(items)),
-            Ok(item) => items.push(reply_at(&item, protocol, depth + 1)?),
+        loop {
+            match table.raw_get(items.len() + 1)? {
+                Value::Nil => return Ok(Reply::Array(items)),
+                item => items.push(self.reply(&item, depth)?),
+            }
         }
     }
 }
@@ -180,15 +190,16 @@ pub(crate) fn cause(value: &Value) -> Vec<u8> {
         Value::Table(table) => table.raw_get("err").unwrap_or(Value::Nil),
         other => other.clone(),
     };
-    text.as_string().map_or_else(Vec::new, |text| text.as_bytes().to_vec())
+    text.as_string().map_or_else(Vec::new, |text| clipped(&text.as_bytes()).to_vec())
 }
 
 /// The reply for a script that has ended with an error, as `explain` has made it. `instead`: its text.
 pub(crate) fn failure(value: &Value, sum: &[u8], instead: Option<Bytes>) -> Reply {
-    let table = match value {
-        Value::Table(table) => table,
-        // There was no memory to explain it.
-        Value::String(text) => return error(&[b"ERR ", &text.as_bytes()[..]].concat()),
+    let table = match (value, &instead) {
+        (Value::Table(table), _) => table,
+        // There was no memory or stack to explain it.
+        (_, Some(text)) => return error(text),
+        (Value::String(text), _) => return error(&[b"ERR ", clipped(&text.as_bytes())].concat()),
         _ => return error(b"ERR the script has failed"),
     };
     let field = |name: &str| match table.raw_get::<Value>(name) {

@@ -5,6 +5,17 @@ use std::fmt;
 use bytes::Bytes;
 use mlua::{Error, Lua, Value};
 
+/// Longer error messages are cut off. They are copied several times, outside the script's heap.
+const MESSAGE_BYTES_MAX: usize = 64 << 10;
+
+/// The chunk name of the sandbox's own Lua code, which errors do not point to.
+pub(crate) const SANDBOX: &str = "=sandbox";
+
+/// Returns as much of an error message as is kept.
+pub(crate) fn clipped(message: &[u8]) -> &[u8] {
+    &message[..message.len().min(MESSAGE_BYTES_MAX)]
+}
+
 /// An error that a script can catch.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
@@ -27,7 +38,9 @@ impl std::error::Error for Failure {}
 
 /// An error of a function of a library, with the place that called it.
 pub(crate) fn fail(lua: &Lua, text: &str) -> Error {
-    let place = lua.inspect_stack(1, |debug| {
+    let is_sandbox =
+        lua.inspect_stack(1, |debug| debug.source().source.as_deref() == Some(SANDBOX));
+    let place = lua.inspect_stack(if is_sandbox == Some(true) { 2 } else { 1 }, |debug| {
         let source = debug.source().short_src.unwrap_or_default().into_owned();
         debug.current_line().map(|line| format!("{source}:{line}: ")).unwrap_or_default()
     });
@@ -36,13 +49,18 @@ pub(crate) fn fail(lua: &Lua, text: &str) -> Error {
 
 /// An error about an argument, as Lua's own functions raise it.
 pub(crate) fn bad_argument(lua: &Lua, number: usize, what: &str) -> Error {
-    let name = called_as(lua, 0);
+    let name = called_as(lua);
     fail(lua, &format!("bad argument #{number} to '{name}' ({what})"))
 }
 
-/// The name by which the function at this level of the stack was called.
-pub(crate) fn called_as(lua: &Lua, level: usize) -> String {
-    let name = lua.inspect_stack(level, |debug| debug.names().name.map(|name| name.into_owned()));
+/// Returns the name by which the running function was called.
+fn called_as(lua: &Lua) -> String {
+    let name = lua.inspect_stack(0, |debug| {
+        debug
+            .names()
+            .name
+            .map(|name| String::from_utf8_lossy(clipped(name.as_bytes())).into_owned())
+    });
     name.flatten().unwrap_or_else(|| "?".to_owned())
 }
 
@@ -64,6 +82,29 @@ pub(crate) fn type_name(value: &Value) -> &'static str {
 /// An error reply that ends the script, unless it is caught.
 pub(crate) fn refuse(text: &str) -> Error {
     Error::external(Failure::Reply(Bytes::copy_from_slice(text.as_bytes())))
+}
+
+/// Returns the error that passes on a value which a callback of the script has raised.
+pub(crate) fn raised(value: Value) -> Error {
+    if let Value::Table(table) = &value
+        && let Ok(Value::String(text)) = table.raw_get("err")
+    {
+        return Error::external(Failure::Reply(Bytes::copy_from_slice(clipped(&text.as_bytes()))));
+    }
+    // A fresh error, so that a chain of callbacks does not nest its causes.
+    Error::external(match &value {
+        Value::Error(error) => failure(error),
+        other => Failure::Text(String::from_utf8_lossy(&describe(other)).into_owned()),
+    })
+}
+
+/// Returns a value as it appears in a message, without calling its metamethods.
+pub(crate) fn describe(value: &Value) -> Vec<u8> {
+    match value {
+        Value::String(text) => clipped(&text.as_bytes()).to_vec(),
+        Value::Table(table) => format!("table: {:?}", table.to_pointer()).into_bytes(),
+        other => other.to_string().unwrap_or_default().into_bytes(),
+    }
 }
 
 /// What a function has raised.

@@ -2,9 +2,10 @@
 --
 -- While a library is loaded it sees nothing but `redis`, which registers its functions. These see what scripts
 -- see, without KEYS and ARGV: they get their keys and arguments as parameters.
-local host, protect, globals, missing = ...
+local host, globals, prepare_script, seal = ...
 
-local error, type, tostring, next, xpcall = error, type, tostring, next, xpcall
+local freeze, assign = host.freeze, host.assign
+local error, type, tostring, next = error, type, tostring, next
 local select, insert = select, table.insert
 
 local function copy(real)
@@ -16,13 +17,15 @@ end
 local redis = copy(host.redis)
 redis.replicate_commands, redis.breakpoint, redis.debug = nil, nil, nil
 local seen = copy(globals)
-seen.KEYS, seen.ARGV = nil, nil
-seen.redis = protect(redis)
-local env, meta = protect(seen, missing)
-seen._G = env
+seen.redis, seen._G = freeze(redis), seen
+seal(seen)
 
--- `found` has what a library registers while it is loaded; Rust sets it.
-local loading = {}
+-- The environment of libraries, which forwards to `seen`, or to `seen_first` while one is loaded.
+local forward = {}
+local env = freeze(setmetatable({}, forward))
+
+-- The functions that the library has registered, while it is loaded.
+local found
 
 local function refuse(text) error({ err = 'ERR ' .. text }, 0) end
 
@@ -89,7 +92,7 @@ local function by_place(name, callback)
 end
 
 local function register_function(...)
-  local count, found = select('#', ...), loading.found
+  local count = select('#', ...)
   if not found then
     refuse('redis.register_function can only be called on FUNCTION LOAD command')
   end
@@ -112,11 +115,22 @@ for name, value in next, host.redis do
     registering[name] = value
   end
 end
-local seen_first = setmetatable({ redis = protect(registering, missing) }, { __index = missing })
+local seen_first = seal { redis = seal(registering) }
 
-local function run(call, keys, args)
-  globals.KEYS, globals.ARGV = nil, nil
-  return xpcall(function() return call(keys, args) end, host.explain)
+-- Both set all the state that they depend on, since an earlier run may have been stopped anywhere.
+local function prepare_load(chunk, registered)
+  prepare_script()
+  found, forward.__index = registered, seen_first
+  return function() return chunk() end
 end
 
-return { env = env, meta = meta, seen = seen, seen_first = seen_first, loading = loading, redis = redis, run = run }
+local function prepare_call(callback, keys, args, call, pcall)
+  -- A chunk from `loadstring` has the environment of scripts.
+  prepare_script(nil, nil, nil, call, pcall)
+  assign(redis, 'call', call)
+  assign(redis, 'pcall', pcall)
+  found, forward.__index = nil, seen
+  return function() return callback(keys, args) end
+end
+
+return env, prepare_load, prepare_call

@@ -8,7 +8,9 @@ use kontiki_kv::command::functions::{BAD_NAME, FLAGS, Fcall, Function, Library, 
 use kontiki_kv::{Rehearsal, Reply};
 use mlua::{Lua, LuaString, Result, Table, Value};
 
-use crate::{Engine, Stop, Task, convert, message};
+use crate::failure::SANDBOX;
+use crate::memory::Charge;
+use crate::{Engine, Task, convert, message, unless_stopped};
 
 /// Loaded libraries that are kept; beyond it all are forgotten.
 const LOADED_MAX: usize = 256;
@@ -18,26 +20,23 @@ type Registered = Vec<(Function, mlua::Function)>;
 
 /// What libraries live in.
 pub(crate) struct Functions {
-    /// What they see, and its metatable.
+    /// Their global environment.
     env: Table,
-    meta: Table,
-    /// What is behind `env`, and what is there while a library is loaded.
-    seen: Table,
-    seen_first: Table,
-    /// Has the functions that a library registers.
-    loading: Table,
-    redis: Table,
-    run: mlua::Function,
+    /// `prepare_load` and `prepare_call` of `functions.lua`.
+    prepare_load: mlua::Function,
+    prepare_call: mlua::Function,
     /// By their code.
     loaded: HashMap<Bytes, Rc<Registered>>,
+    /// An upper bound on the memory of `loaded` outside the Lua heap.
+    pub(crate) loaded_bytes: usize,
 }
 
 impl Functions {
-    /// `sandbox` is what `sandbox.lua` returns for other files.
+    /// `sandbox` is what `sandbox.lua` returns.
     pub(crate) fn new(
         lua: &Lua,
         host: &Table,
-        sandbox: (mlua::Function, Table, mlua::Function),
+        sandbox: (&Table, &mlua::Function, &mlua::Function),
     ) -> Result<Self> {
         let flag = |_: &Lua, name: LuaString| {
             let at =
@@ -48,91 +47,77 @@ impl Functions {
         let is_name = |_: &Lua, name: LuaString| Ok(is_name(&name.as_bytes()));
         host.raw_set("is_name", lua.create_function(is_name)?)?;
         host.raw_set("bad_name", BAD_NAME)?;
-        let file = lua.load(include_str!("functions.lua")).set_name("=sandbox").into_function()?;
-        let made: Table = file.call((host, sandbox))?;
-        Ok(Self {
-            env: made.get("env")?,
-            meta: made.get("meta")?,
-            seen: made.get("seen")?,
-            seen_first: made.get("seen_first")?,
-            loading: made.get("loading")?,
-            redis: made.get("redis")?,
-            run: made.get("run")?,
-            loaded: HashMap::new(),
-        })
-    }
-
-    /// Runs the code of a library. Returns the functions that it has registered, or its error.
-    fn register(
-        &self,
-        lua: &Lua,
-        chunk: &mlua::Function,
-    ) -> Result<std::result::Result<Registered, Value>> {
-        let found = lua.create_table()?;
-        self.loading.raw_set("found", &found)?;
-        self.meta.raw_set("__index", &self.seen_first)?;
-        let result = self.run.call::<(bool, Value)>((chunk, Value::Nil, Value::Nil));
-        self.meta.raw_set("__index", &self.seen)?;
-        self.loading.raw_set("found", Value::Nil)?;
-        if let (false, error) = result? {
-            return Ok(Err(error));
-        }
-        let text = |text: LuaString| Bytes::copy_from_slice(&text.as_bytes());
-        let function = |made: Result<Table>| {
-            let made = made?;
-            let description: Option<LuaString> = made.raw_get("description")?;
-            let function = Function {
-                name: text(made.raw_get("function_name")?),
-                description: description.map(text),
-                flags: made.raw_get("flags")?,
-            };
-            Ok((function, made.raw_get("callback")?))
-        };
-        found.sequence_values().map(function).collect::<Result<_>>().map(Ok)
+        let file = lua.load(include_str!("functions.lua")).set_name(SANDBOX).into_function()?;
+        let (env, prepare_load, prepare_call) = file.call((host, sandbox))?;
+        Ok(Self { env, prepare_load, prepare_call, loaded: HashMap::new(), loaded_bytes: 0 })
     }
 }
 
 impl Engine {
+    /// Runs the code of a library. Returns the functions that it has registered, or its error.
+    fn register(&self, chunk: &mlua::Function) -> Result<std::result::Result<Registered, Value>> {
+        let found = self.lua.create_table()?;
+        let prepared = self.functions.prepare_load.call((chunk, &found))?;
+        if let (false, error) = self.call_protected(prepared)? {
+            return Ok(Err(error));
+        }
+        // Many functions can share one long description.
+        let mut charge = Charge::new(&self.lua, &self.watch);
+        let mut copy = |text: LuaString| {
+            let text = text.as_bytes();
+            charge.add_output(text.len()).map(|()| Bytes::copy_from_slice(&text))
+        };
+        let function = |made: Result<Table>| {
+            let made = made?;
+            let description: Option<LuaString> = made.raw_get("description")?;
+            let function = Function {
+                name: copy(made.raw_get("function_name")?)?,
+                description: description.map(&mut copy).transpose()?,
+                flags: made.raw_get("flags")?,
+            };
+            Ok((function, made.raw_get("callback")?))
+        };
+        let registered = found.sequence_values().map(function).collect::<Result<_>>()?;
+        charge.retain();
+        Ok(Ok(registered))
+    }
+
     /// The functions of a library, whose code runs once.
     pub(crate) fn registered(
         &mut self,
         code: &Bytes,
         rehearsal: &Rehearsal<'_>,
     ) -> std::result::Result<Rc<Registered>, Reply> {
+        self.make_room(Some(rehearsal))?;
         if let Some(known) = self.functions.loaded.get(code) {
             return Ok(Rc::clone(known));
         }
-        self.make_room()?;
         let error = |text: &str, cause: &[u8]| convert::error(&[text.as_bytes(), cause].concat());
         let (_, body) = header(code)?;
         let chunk = self.lua.load(&body[..]).set_name("@user_function");
-        let chunk = chunk.set_environment(self.functions.env.clone()).into_function();
-        let chunk = chunk.map_err(|failed| {
-            error("ERR Error compiling function: ", message(&failed).as_bytes())
-        })?;
-        self.watch.begin(None);
-        let result = self.functions.register(&self.lua, &chunk);
-        match self.watch.ends() {
-            Some(Stop::Later) => {
-                rehearsal.put_off();
-                return Err(Reply::Nil);
-            }
-            Some(Stop::With(text)) => return Err(convert::error(&text)),
-            None => {}
-        }
+        let chunk = chunk.set_environment(self.functions.env.clone());
+        let chunk = unless_stopped(self.parse(chunk, body.len()), Some(rehearsal))?
+            .map_err(|failed| error("ERR Error compiling function: ", &message(&failed)))?;
+        let result = self.watch.run(None, || self.register(&chunk));
         const FAILED: &str = "ERR Error registering functions: ";
-        let registered = match result {
+        let registered = match unless_stopped(result, Some(rehearsal))? {
             Ok(Ok(registered)) if registered.is_empty() => {
                 return Err(convert::error(b"ERR No functions registered"));
             }
             Ok(Ok(registered)) => Rc::new(registered),
             Ok(Err(value)) => return Err(error(FAILED, &convert::cause(&value))),
-            Err(failed) => return Err(error(FAILED, message(&failed).as_bytes())),
+            Err(failed) => return Err(error(FAILED, &message(&failed))),
         };
         if self.functions.loaded.len() >= LOADED_MAX {
             self.functions.loaded.clear();
+            self.functions.loaded_bytes = 0;
         }
-        self.functions.loaded.insert(code.clone(), Rc::clone(&registered));
+        let bytes = |(function, _): &(Function, _)| {
+            function.name.len() + function.description.as_ref().map_or(0, Bytes::len)
+        };
+        self.functions.loaded_bytes += code.len() + registered.iter().map(bytes).sum::<usize>();
+        // A copy, since the code may be a slice of a much larger buffer.
+        self.functions.loaded.insert(Bytes::copy_from_slice(code), Rc::clone(&registered));
         Ok(registered)
     }
 
@@ -164,11 +149,9 @@ impl Engine {
         } else if !only_reads {
             rehearsal.require_memory()?;
         }
-        self.make_room()?;
         let task = Task {
             function: callback,
-            run: &self.functions.run,
-            redis: &self.functions.redis,
+            prepare: &self.functions.prepare_call,
             name: &function.name,
             keys: &call.keys,
             args: &call.args,
@@ -177,6 +160,11 @@ impl Engine {
             user: &call.user,
             call: Some(call),
         };
-        self.carry_out(&task, rehearsal)
+        let (reply, was_interrupted) = self.carry_out(&task, rehearsal);
+        if was_interrupted {
+            // The library's own variables may be half updated.
+            self.functions.loaded.remove(&library.code);
+        }
+        Ok(reply)
     }
 }

@@ -9,25 +9,31 @@ use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 use crate::Watch;
 use crate::call::{Calls, words};
 use crate::convert::Protocol;
-use crate::failure::{Failure, called_as, failure, refuse};
-use crate::libraries;
+use crate::failure::{Failure, SANDBOX, clipped, describe, failure, refuse};
+use crate::libraries::{self, Settings};
+use crate::memory::Charge;
+use crate::vm;
 
 /// The version whose scripts these are, and the same as a number.
 const VERSION: (&str, u32) = ("7.0.15", 0x0007_000f);
 
+/// `redis.log` cuts its message off here, as Redis does.
+const LOG_BYTES_MAX: usize = 1024;
+
+/// Stack levels that are searched for the source of an error. Each tail call counts as one.
+const LEVELS_MAX: usize = 256;
+
 /// All of them, in a table.
-pub(crate) fn host(lua: &Lua, watch: &Rc<Watch>, calls: &Calls) -> Result<Table> {
+pub(crate) fn host(lua: &Lua, calls: &Calls, settings: &Settings) -> Result<Table> {
     let host = lua.create_table()?;
-    let own = Rc::clone(watch);
-    host.raw_set("is_stopped", lua.create_function(move |_, ()| Ok(own.is_stopped()))?)?;
-    host.raw_set("libraries", libraries::all(lua, watch)?)?;
-    host.raw_set("explain", lua.create_function(explain)?)?;
-    host.raw_set("called_as", lua.create_function(|lua, level| Ok(called_as(lua, level)))?)?;
+    let (freeze, assign) = vm::freeze_and_assign(lua)?;
+    host.raw_set("freeze", freeze)?;
+    host.raw_set("assign", assign)?;
+    host.raw_set("libraries", libraries::all(lua, &calls.watch, settings)?)?;
     host.raw_set("text_of", lua.create_function(text_of)?)?;
     let until_zero = |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
-        let end = text.iter().position(|byte| *byte == 0).unwrap_or(text.len());
-        lua.create_string(&text[..end])
+        lua.create_string(&text[..memchr::memchr(0, &text).unwrap_or(text.len())])
     };
     host.raw_set("until_zero", lua.create_function(until_zero)?)?;
     host.raw_set("redis", redis(lua, calls)?)?;
@@ -42,13 +48,13 @@ fn redis(lua: &Lua, calls: &Calls) -> Result<Table> {
     let sum = |lua: &Lua, args: MultiValue| match args.as_slices().0 {
         [text] => {
             let text = lua.coerce_string(text.clone())?;
-            Ok(sha1_hex(&text.map_or_else(Vec::new, |text| text.as_bytes().to_vec())))
+            Ok(text.map_or_else(|| sha1_hex(b""), |text| sha1_hex(&text.as_bytes())))
         }
         _ => Err(refuse("ERR wrong number of arguments")),
     };
     redis.raw_set("sha1hex", lua.create_function(sum)?)?;
     let watch = Rc::clone(&calls.watch);
-    redis.raw_set("log", lua.create_function(move |_, args: MultiValue| log(&watch, &args))?)?;
+    redis.raw_set("log", lua.create_function(move |lua, args| log(lua, &watch, &args))?)?;
     let protocol = Rc::clone(&calls.protocol);
     let set = move |_: &Lua, args: MultiValue| {
         if args.len() != 1 {
@@ -72,14 +78,15 @@ fn redis(lua: &Lua, calls: &Calls) -> Result<Table> {
         }
     };
     redis.raw_set("set_repl", lua.create_function(set)?)?;
-    let user = Rc::clone(&calls.user);
-    let check = move |_: &Lua, args: MultiValue| {
+    let (user, watch) = (Rc::clone(&calls.user), Rc::clone(&calls.watch));
+    let check = move |lua: &Lua, args: MultiValue| {
         if args.is_empty() {
             return Err(refuse(
                 "ERR Please specify at least one argument for this redis.acl_check_cmd() call",
             ));
         }
-        let words = words(&args).unwrap_or_default();
+        let mut charge = Charge::new(lua, &watch);
+        let words = words(&args, &mut charge)?.unwrap_or_default();
         let Some(entry) = CommandId::of(&words).map(CommandId::entry) else {
             return Err(refuse("ERR Invalid command passed to redis.acl_check_cmd()"));
         };
@@ -98,7 +105,7 @@ fn whole(value: Option<&Value>) -> Option<i64> {
 }
 
 /// Writes to the log of the node.
-fn log(watch: &Watch, args: &MultiValue) -> Result<()> {
+fn log(lua: &Lua, watch: &Watch, args: &MultiValue) -> Result<()> {
     let [level, words @ ..] = args.as_slices().0 else {
         return Err(refuse("ERR redis.log() requires two arguments or more."));
     };
@@ -108,13 +115,37 @@ fn log(watch: &Watch, args: &MultiValue) -> Result<()> {
     let Some(level) = whole(Some(level)) else {
         return Err(refuse("ERR First argument must be a number (log level)."));
     };
-    let words: Vec<String> = words.iter().map(Value::to_string).collect::<Result<_>>()?;
-    let text = words.join(" ");
-    match level {
-        0..=3 => watch.log(level as u8, text),
-        _ => return Err(refuse("ERR Invalid debug level.")),
+    let Ok(level @ 0..=3) = u8::try_from(level) else {
+        return Err(refuse("ERR Invalid debug level."));
+    };
+    let mut message = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        // Redis skips what is neither a string nor a number.
+        let Some(word) = lua.coerce_string(word.clone())? else { continue };
+        message.extend((at > 0).then_some(b' '));
+        message.extend(word.as_bytes().iter().take(LOG_BYTES_MAX.saturating_sub(message.len())));
     }
+    message.truncate(LOG_BYTES_MAX);
+    let line = escaped(&message);
+    // The line is buffered until the script's outcome is known.
+    let mut charge = Charge::new(lua, watch);
+    charge.add(4 * size_of::<String>() + line.capacity())?;
+    charge.retain();
+    watch.log(level, line);
     Ok(())
+}
+
+/// Escapes what could end a line of the log, or control the terminal that shows it.
+fn escaped(message: &[u8]) -> String {
+    let mut line = String::with_capacity(message.len());
+    for character in String::from_utf8_lossy(message).chars() {
+        if character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
+        }
+    }
+    line
 }
 
 /// The value of a caught error, as a script sees it.
@@ -133,25 +164,25 @@ fn text_of(lua: &Lua, value: Value) -> Result<Value> {
 }
 
 /// Adds to an error where it came from: the innermost function of the script.
-fn explain(lua: &Lua, failed: Value) -> Result<Table> {
+pub(crate) fn explain(lua: &Lua, failed: Value) -> Result<Table> {
     let explained = lua.create_table()?;
     let text = match &failed {
         Value::Table(table) => match table.raw_get("err")? {
-            Value::String(text) => text.as_bytes().to_vec(),
+            Value::String(text) => clipped(&text.as_bytes()).to_vec(),
             _ => b"ERR unknown error".to_vec(),
         },
         Value::Error(error) => match failure(error) {
             Failure::Text(text) => [b"ERR ", text.as_bytes()].concat(),
             Failure::Reply(text) => text.to_vec(),
         },
-        other => [b"ERR ", other.to_string()?.as_bytes()].concat(),
+        other => [b"ERR ", &describe(other)[..]].concat(),
     };
     explained.raw_set("err", lua.create_string(text)?)?;
-    for level in 1.. {
+    for level in 1..LEVELS_MAX {
         let found = lua.inspect_stack(level, |debug| {
             let source = debug.source();
             let name = source.source.unwrap_or_default().into_owned();
-            let is_own = matches!(&name[..], "=[C]" | "=(tail call)" | "=sandbox");
+            let is_own = matches!(&name[..], "=[C]" | "=(tail call)" | SANDBOX);
             let line = debug.current_line().unwrap_or_default();
             (!is_own).then(|| format!("{name}:{line}"))
         });

@@ -6,7 +6,9 @@
 //!
 //! Invariants
 //! - A script leaves nothing behind for the next one, whatever it does: what they share cannot be written.
-//! - A script that has to stop ends: its own handlers of errors are not asked then.
+//! - A script that has to stop runs no further instruction, so its error handlers cannot keep it alive.
+//! - All work and memory that a script causes here count against its limits, in Lua (`lua/patches.rs`) and
+//!   in Rust: every loop spends fuel, and every copy of a script's values is charged before it is made.
 
 mod call;
 mod convert;
@@ -14,8 +16,10 @@ mod failure;
 mod functions;
 mod host;
 mod libraries;
+mod memory;
 mod numbers;
 mod shebang;
+mod vm;
 mod watch;
 
 use std::cell::{Cell, RefCell};
@@ -27,11 +31,14 @@ use kontiki_kv::command::functions::{Fcall, Function as LibraryFunction, Library
 use kontiki_kv::command::scripts::{Eval, NO_SCRIPT, Source};
 use kontiki_kv::command::users;
 use kontiki_kv::{Access as _, Interpreter, Rehearsal, Reply, sha1_hex};
-use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
+use mlua::chunk::Chunk;
+use mlua::{Error, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 
 use call::Calls;
 use convert::Protocol;
+use failure::{Failure, SANDBOX, clipped};
 use functions::Functions;
+use memory::Charge;
 use shebang::Declared;
 use watch::Watch;
 
@@ -40,24 +47,23 @@ pub use watch::{Control, Stop, write_log};
 /// Compiled scripts that are kept; beyond it all are forgotten.
 const COMPILED_MAX: usize = 1024;
 
-/// Instructions between two looks at whether a script has to stop.
-const INSTRUCTIONS_BETWEEN_LOOKS: u32 = 1000;
+/// Sources up to this size compile without a look at the clock, unless they are pathological. A large
+/// script would otherwise be put off at every call, and never be cached.
+const UNTIMED_SOURCE_BYTES: usize = 1 << 20;
+
+/// More fuel than the compiler needs for a byte of ordinary source.
+const FUEL_PER_SOURCE_BYTE: usize = 8;
 
 /// The stack that a thread needs for an [`Engine`].
 pub const STACK_BYTES: usize = 16 << 20;
-
-/// Memory of one interpreter, scripts and their values included.
-const MEMORY_BYTES_MAX: usize = 256 << 20;
 
 const NOT_READ_ONLY: &[u8] = b"ERR Can not execute a script with write flag using *_ro command.";
 
 /// A script or a function that is to run.
 struct Task<'a> {
     function: &'a Function,
-    /// Calls it with keys and arguments, and explains its errors.
-    run: &'a Function,
-    /// What it sees as `redis`.
-    redis: &'a Table,
+    /// Installs its keys, arguments and `redis.call`, and returns the function to call.
+    prepare: &'a Function,
     /// What errors call it.
     name: &'a [u8],
     keys: &'a [Bytes],
@@ -74,12 +80,18 @@ struct Task<'a> {
 /// An interpreter.
 pub struct Engine {
     lua: Lua,
-    run: Function,
-    redis: Table,
+    /// `prepare` of `sandbox.lua`.
+    prepare: Function,
+    xpcall: Function,
+    /// The message handler of every run.
+    explain: Function,
     compiled: HashMap<Bytes, (Function, Declared)>,
     functions: Functions,
+    settings: libraries::Settings,
     watch: Rc<Watch>,
     calls: Calls,
+    /// Whether [`Engine::batch`] is running.
+    is_in_batch: bool,
 }
 
 impl Engine {
@@ -88,63 +100,121 @@ impl Engine {
     /// # Errors
     /// There is not enough memory.
     pub fn new(seed: u64, control: impl Control + 'static) -> Result<Self, Error> {
+        Self::with_watch(seed, Rc::new(Watch::new(control)))
+    }
+
+    fn with_watch(seed: u64, watch: Rc<Watch>) -> Result<Self, Error> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
-        let watch = Rc::new(Watch::new(control));
-        let protocol = Rc::new(Cell::new(Protocol::Resp2));
         let calls = Calls {
             watch: Rc::clone(&watch),
             seed: Cell::new(seed),
-            protocol,
+            protocol: Rc::new(Cell::new(Protocol::Resp2)),
             only_reads: Cell::new(false),
             database: Cell::new(0),
             user: Rc::default(),
         };
-        let host = host::host(&lua, &watch, &calls)?;
-        let redis = host.raw_get("redis")?;
-        let sandbox = lua.load(include_str!("sandbox.lua")).set_name("=sandbox").into_function()?;
-        let (env, run, protect, globals, missing): (Table, Function, _, _, _) =
-            sandbox.call(&host)?;
-        let functions = Functions::new(&lua, &host, (protect, globals, missing))?;
-        let math: Table = env.get("math")?;
-        math.get::<Function>("randomseed")?.call::<()>(seed as i32)?;
-        lua.set_globals(env)?;
-        let triggers = HookTriggers::new().every_nth_instruction(INSTRUCTIONS_BETWEEN_LOOKS);
-        let own = Rc::clone(&watch);
-        lua.set_global_hook(triggers, move |_, _| own.check().map(|()| mlua::VmState::Continue))?;
-        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        Ok(Self { lua, run, redis, compiled: HashMap::new(), functions, watch, calls })
+        let settings = libraries::Settings::default();
+        let host = host::host(&lua, &calls, &settings)?;
+        let xpcall = lua.globals().raw_get("xpcall")?;
+        let explain = lua.create_function(host::explain)?;
+        let sandbox = lua.load(include_str!("sandbox.lua")).set_name(SANDBOX).into_function()?;
+        let (globals, prepare, seal): (Table, Function, Function) = sandbox.call(&host)?;
+        let functions = Functions::new(&lua, &host, (&globals, &prepare, &seal))?;
+        lua.set_globals(globals)?;
+        // The limit is enforced by `watch`. But only with a limit of its own does `mlua` expect
+        // allocations to fail, and protect the calls that make them.
+        lua.set_memory_limit(usize::MAX)?;
+        Ok(Self {
+            lua,
+            prepare,
+            xpcall,
+            explain,
+            compiled: HashMap::new(),
+            functions,
+            settings,
+            watch,
+            calls,
+            is_in_batch: false,
+        })
+    }
+
+    /// Runs `work`, whose scripts share one memory limit: the replies, commands and messages of each
+    /// count until `work` returns. Wrap a whole [`Rehearsal`] in it, which holds them that long.
+    pub fn batch<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        self.watch.release_all();
+        self.is_in_batch = true;
+        let result = work(self);
+        self.is_in_batch = false;
+        result
     }
 
     /// The function of a script, compiled once.
-    fn function(&mut self, sum: &Bytes, text: &[u8]) -> Result<(Function, Declared), Reply> {
+    fn function(
+        &mut self,
+        sum: &Bytes,
+        text: &[u8],
+        rehearsal: Option<&Rehearsal<'_>>,
+    ) -> Result<(Function, Declared), Reply> {
         if let Some(known) = self.compiled.get(sum) {
             return Ok(known.clone());
         }
         let (body, declared) = shebang::read(text)?;
-        let function = self.lua.load(body).set_name("@user_script").into_function();
+        let chunk = self.lua.load(body).set_name("@user_script");
+        let function = unless_stopped(self.parse(chunk, body.len()), rehearsal)?;
         let function = function.map_err(|error| {
-            let text = format!("ERR Error compiling script (new function): {}", message(&error));
-            convert::error(text.as_bytes())
+            let prefix = b"ERR Error compiling script (new function): ";
+            convert::error(&[prefix, &message(&error)[..]].concat())
         })?;
         if self.compiled.len() >= COMPILED_MAX {
             self.compiled.clear();
         }
-        self.compiled.insert(sum.clone(), (function.clone(), declared));
+        // A copy, since the digest may be a slice of a large request.
+        self.compiled.insert(Bytes::copy_from_slice(sum), (function.clone(), declared));
         Ok((function, declared))
     }
 
-    /// Looks for garbage if much memory is used: Lua 5.1 does not look for it when an allocation fails.
-    fn make_room(&self) -> Result<(), Reply> {
-        if self.lua.used_memory() > MEMORY_BYTES_MAX / 4 {
-            let collected = self.lua.gc_collect();
-            collected.map_err(|error| convert::error(format!("ERR {error}").as_bytes()))?;
+    /// Compiles source code of `bytes` bytes under the limits. The VM loads nothing but source code.
+    fn parse(&self, chunk: Chunk<'_>, bytes: usize) -> (Result<Function, Error>, Option<Stop>) {
+        self.watch.run(None, || {
+            vm::refuel((bytes.min(UNTIMED_SOURCE_BYTES) * FUEL_PER_SOURCE_BYTE) as u32);
+            chunk.into_function()
+        })
+    }
+
+    /// Makes sure that what earlier scripts have left takes at most half of the memory limit.
+    ///
+    /// # Errors
+    /// The script need not run, since its transaction will be executed again, or cannot run.
+    fn make_room(&mut self, rehearsal: Option<&Rehearsal<'_>>) -> Result<(), Reply> {
+        if rehearsal.is_some_and(Rehearsal::is_spoiled) {
+            return Err(Reply::Nil);
         }
+        if !self.is_in_batch {
+            self.watch.release_all();
+        }
+        let used = || self.lua.used_memory() + self.functions.loaded_bytes;
+        let max = self.watch.memory_max();
+        if used() <= max / 2 || self.lua.gc_collect().is_ok() && used() <= max / 4 {
+            return Ok(());
+        }
+        // Compiled scripts and the variables of libraries are only cached.
+        let fresh = Self::with_watch(self.calls.random(), Rc::clone(&self.watch));
+        let fresh = fresh.map_err(|error| error_reply(&error))?;
+        *self = Self { is_in_batch: self.is_in_batch, ..fresh };
         Ok(())
     }
 
+    /// Counts an error reply against the batch: a transaction can have thousands of long ones.
+    fn retain_error(&self, reply: Reply) -> Reply {
+        if let Reply::Error(text) = &reply {
+            self.watch.retain(text.len() * memory::OUTPUT_WEIGHT);
+        }
+        reply
+    }
+
     fn eval(&mut self, script: &Eval, rehearsal: &mut Rehearsal<'_>) -> Result<Reply, Reply> {
-        self.make_room()?;
+        self.make_room(Some(rehearsal))?;
         let (sum, text) = match &script.source {
             Source::Text(text) => (sha1_hex(text).into(), text.clone()),
             Source::Known(sum) => {
@@ -155,7 +225,7 @@ impl Engine {
                 (sum.clone(), text)
             }
         };
-        let (function, declared) = self.function(&sum, &text)?;
+        let (function, declared) = self.function(&sum, &text, Some(rehearsal))?;
         if matches!(script.source, Source::Text(_)) {
             rehearsal.note_script(&text, &sum);
         }
@@ -169,8 +239,7 @@ impl Engine {
         }
         let task = Task {
             function: &function,
-            run: &self.run,
-            redis: &self.redis,
+            prepare: &self.prepare,
             name: &sum,
             keys: &script.keys,
             args: &script.args,
@@ -179,55 +248,60 @@ impl Engine {
             user: &script.user,
             call: None,
         };
-        self.carry_out(&task, rehearsal)
+        Ok(self.carry_out(&task, rehearsal).0)
     }
 
-    /// Runs a script or a function.
-    fn carry_out(&self, task: &Task<'_>, rehearsal: &mut Rehearsal<'_>) -> Result<Reply, Reply> {
-        self.watch.begin(task.call);
+    /// Runs a script or a function. Returns its reply, and whether a limit or a kill has stopped it.
+    fn carry_out(&self, task: &Task<'_>, rehearsal: &mut Rehearsal<'_>) -> (Reply, bool) {
         self.calls.protocol.set(Protocol::Resp2);
         self.calls.only_reads.set(task.only_reads);
         self.calls.database.set(task.database);
         *self.calls.user.borrow_mut() = task.user.as_ref().map(users::of_script);
-        let result = self.execute(task, rehearsal);
-        let stop = match self.watch.ends() {
+        self.settings.reset(self.calls.random());
+        let (result, stop) = self.watch.run(task.call, || self.execute(task, rehearsal));
+        let stop = match stop {
             Some(Stop::Later) => {
                 rehearsal.put_off();
-                return Ok(Reply::Nil);
+                return (Reply::Nil, true);
             }
             Some(Stop::With(error)) => Some(error),
             None => None,
         };
-        match result {
-            Ok((true, value)) => convert::reply(&value, self.calls.protocol.get()),
-            Ok((false, value)) => {
-                let is_ended = stop.as_ref().is_some_and(|error| !error.is_empty());
-                let failure = convert::failure(&value, task.name, stop);
-                if is_ended {
-                    rehearsal.cancel(failure.clone());
-                }
-                Err(failure)
-            }
-            Err(error) => Err(convert::error(format!("ERR {error}").as_bytes())),
+        // An empty text stops a script that will be executed again.
+        let is_ended = stop.as_ref().is_some_and(|error| !error.is_empty());
+        let failure = match (result, stop) {
+            (Ok(Ok(reply)), None) => return (reply, false),
+            (Ok(Err(value)), stop) => convert::failure(&value, task.name, stop),
+            (_, Some(text)) => convert::error(&text),
+            (Err(error), None) => error_reply(&error),
+        };
+        if is_ended {
+            rehearsal.cancel(failure.clone());
         }
+        (self.retain_error(failure), is_ended)
     }
 
+    /// Returns the script's reply, or its error as [`host::explain`] has made it.
     fn execute(
         &self,
         task: &Task<'_>,
         rehearsal: &mut Rehearsal<'_>,
-    ) -> Result<(bool, Value), Error> {
-        let Self { lua, redis, calls, watch, .. } = self;
+    ) -> Result<Result<Reply, Value>, Error> {
+        let Self { lua, calls, watch, .. } = self;
         let list = |items: &[Bytes]| {
-            let items = items.iter().map(|item| lua.create_string(item));
-            lua.create_sequence_from(items.collect::<Result<Vec<_>, _>>()?)
+            let list = lua.create_table_with_capacity(items.len(), 0)?;
+            for (at, item) in items.iter().enumerate() {
+                watch.spend(1)?;
+                list.raw_set(at + 1, lua.create_string(item)?)?;
+            }
+            Ok::<_, Error>(list)
         };
         let (keys, args) = (list(task.keys)?, list(task.args)?);
         let rehearsal = RefCell::new(rehearsal);
-        lua.scope(|scope| {
-            for (name, ends) in [("call", true), ("pcall", false)] {
+        let (is_ok, value) = lua.scope(|scope| {
+            let call = |ends| {
                 let rehearsal = &rehearsal;
-                let call = scope.create_function(move |lua, args: MultiValue| {
+                scope.create_function(move |lua, args: MultiValue| {
                     let rehearsal = &mut **rehearsal.borrow_mut();
                     let value = calls.call(lua, &args, rehearsal, ends);
                     // What it goes on with would not be true.
@@ -236,35 +310,76 @@ impl Engine {
                     } else {
                         value
                     }
-                })?;
-                // What a function compiles by itself sees what scripts see.
-                redis.raw_set(name, &call)?;
-                task.redis.raw_set(name, call)?;
-            }
-            task.run.call((task.function, keys, args))
-        })
+                })
+            };
+            let prepared = (task.function, keys, args, call(true)?, call(false)?);
+            self.call_protected(task.prepare.call(prepared)?)
+        })?;
+        if !is_ok {
+            return Ok(Err(value));
+        }
+        let mut charge = Charge::new(lua, watch);
+        let reply = convert::reply(&value, calls.protocol.get(), &mut charge)?;
+        charge.retain();
+        Ok(Ok(reply))
+    }
+
+    /// Calls a script's code. Lua code could not do this: it would be stopped along with the script.
+    fn call_protected(&self, function: Function) -> Result<(bool, Value), Error> {
+        self.xpcall.call((function, &self.explain))
+    }
+}
+
+/// Returns the result of compiling or loading, unless that was stopped.
+fn unless_stopped<T>(
+    (result, stop): (T, Option<Stop>),
+    rehearsal: Option<&Rehearsal<'_>>,
+) -> Result<T, Reply> {
+    match (stop, rehearsal) {
+        (None, _) => Ok(result),
+        (Some(Stop::With(text)), _) => Err(convert::error(&text)),
+        (Some(Stop::Later), Some(rehearsal)) => {
+            rehearsal.put_off();
+            Err(Reply::Nil)
+        }
+        (Some(Stop::Later), None) => Err(convert::error(b"ERR the script is too slow to compile")),
     }
 }
 
 /// What is wrong with a text that does not compile, or with the interpreter.
-fn message(error: &Error) -> String {
+fn message(error: &Error) -> Vec<u8> {
     match error {
-        Error::SyntaxError { message, .. } => message.clone(),
-        other => other.to_string(),
+        Error::SyntaxError { message, .. } => clipped(message.as_bytes()).to_vec(),
+        other => clipped(other.to_string().as_bytes()).to_vec(),
+    }
+}
+
+/// Returns the reply for an error outside the script's own code.
+fn error_reply(error: &Error) -> Reply {
+    match failure::failure(error) {
+        Failure::Reply(text) => convert::error(&text),
+        Failure::Text(text) => convert::error(format!("ERR {text}").as_bytes()),
     }
 }
 
 impl Interpreter for Engine {
     fn run(&mut self, script: &Eval, rehearsal: &mut Rehearsal<'_>) -> Reply {
-        self.eval(script, rehearsal).unwrap_or_else(std::convert::identity)
+        self.eval(script, rehearsal).unwrap_or_else(|refusal| self.retain_error(refusal))
     }
 
     fn check(&mut self, text: &Bytes) -> Result<(), Reply> {
-        self.function(&sha1_hex(text).into(), text).map(drop)
+        self.make_room(None)?;
+        self.function(&sha1_hex(text).into(), text, None).map(drop)
+    }
+
+    fn compile(&mut self, text: &Bytes, rehearsal: &Rehearsal<'_>) -> Result<(), Reply> {
+        self.make_room(Some(rehearsal))?;
+        self.function(&sha1_hex(text).into(), text, Some(rehearsal)).map(drop)
     }
 
     fn call(&mut self, call: &Fcall, library: &Library, rehearsal: &mut Rehearsal<'_>) -> Reply {
-        self.call_function(call, library, rehearsal).unwrap_or_else(std::convert::identity)
+        let result = self.call_function(call, library, rehearsal);
+        result.unwrap_or_else(|refusal| self.retain_error(refusal))
     }
 
     fn load(

@@ -8,6 +8,8 @@ use kontiki_types::{Index, LogTime};
 use super::*;
 
 mod functions;
+mod isolation;
+mod limits;
 
 struct State(Machine<MemStore>);
 
@@ -40,35 +42,6 @@ fn run_here(control: impl Control + 'static, texts: &[String]) -> Vec<String> {
         }
     };
     texts.iter().map(run).collect()
-}
-
-#[test]
-fn nothing_is_left_for_the_next_script() {
-    let attempts = [
-        "string.format = 1",
-        "rawset(string, 'format', 1)",
-        "rawset(_G, 'leak', 1)",
-        "leak = 1",
-        "_G.leak = 1",
-        "setmetatable(_G, {})",
-        "getmetatable(_G).__index = function() return 1 end",
-        "getmetatable(string).__index = {}",
-        "getmetatable('').__index = {}",
-        "redis.call = 1",
-        "for _, library in pairs(_G) do if type(library) == 'table' then library.leak = 1 end end",
-        "local _, real = pairs(string) real.format = nil real.leak = 1",
-        "local _, real = pairs(_G) real.leak = 1 real.redis = nil",
-        "KEYS.leak = 1 ARGV[1] = 'x'",
-        "collectgarbage('stop')",
-        "loadstring('leak = 1')()",
-        "coroutine.wrap(function() leak = 1 end)()",
-    ];
-    let look = "return tostring(pcall(function() return leak end)) .. tostring(string.leak) ..
-        string.format('%d', 5) .. type(redis.call) .. #ARGV .. ('x'):rep(2) .. tostring(KEYS.leak)";
-    for attempt in attempts {
-        let found = run((), &[attempt, look]);
-        assert_eq!(found[1], "falsenil5function0xxnil", "{attempt}: {}", found[0]);
-    }
 }
 
 /// Stops a script after so many looks.
@@ -106,20 +79,6 @@ fn an_endless_script_ends_whatever_it_does() {
 }
 
 #[test]
-fn a_script_that_eats_memory_ends_with_an_error() {
-    for greedy in [
-        "return string.rep('x', 1e9)",
-        "local t = {} while true do t[#t + 1] = string.rep('x', 1e6) .. #t end",
-        "local s = 'x' while true do s = s .. s end",
-        "local t = {} for i = 1, 1e9 do t[i] = {} end",
-    ] {
-        let found = run((), &[greedy, "return 'goes on'"]);
-        assert!(found[0].contains("not enough memory"), "{greedy}: {}", found[0]);
-        assert_eq!(found[1], "goes on");
-    }
-}
-
-#[test]
 fn nothing_recurses_without_bound() {
     for (deep, expected) in [
         ("local function f() return 1 + f() end return f()", "stack overflow"),
@@ -127,6 +86,11 @@ fn nothing_recurses_without_bound() {
         ("return string.find(string.rep('a', 1e5), string.rep('a?', 1e5))", "pattern too complex"),
         ("return #{unpack({}, 1, 1e7)}", "too many results to unpack"),
         ("return cjson.decode(string.rep('[', 1e5))", "too many nested"),
+        ("return cmsgpack.unpack(string.rep('\\145', 1e6))", "too many nested"),
+        ("return cmsgpack.unpack(string.rep('\\1', 1e6))", "too many results"),
+        ("return struct.unpack(string.rep('b', 1e5), string.rep('x', 1e5))", "too many results"),
+        ("local function f() return (string.gsub('a', 'a', f)) end return f()", "stack overflow"),
+        ("return select(2, loadstring(string.rep('(', 1e5)))", "too many syntax levels"),
     ] {
         let found = run((), &[deep]);
         assert!(found[0].contains(expected), "{deep}: {}", found[0]);

@@ -1,12 +1,20 @@
-//! Whether the script that runs has to stop.
+//! The time and memory limits of the running script.
 
 use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use kontiki_kv::Said;
 use kontiki_kv::command::functions::{Fcall, Running};
-use mlua::{Error, Result};
+use mlua::{Error, Lua, Result};
 use tracing::{debug, info, warn};
+
+use crate::vm;
+
+/// Fuel between two calls of [`Control::look`]. A unit is about one VM instruction.
+const FUEL_BETWEEN_LOOKS: u32 = 1000;
+
+/// Memory is reserved in steps of this size.
+const RESERVATION_BYTES: usize = 256 << 10;
 
 /// What whoever has scripts run says of them.
 pub trait Control {
@@ -18,6 +26,21 @@ pub trait Control {
     /// Whether the script that runs has to stop. Asked about every ten microseconds.
     fn look(&mut self) -> Option<Stop> {
         None
+    }
+
+    /// Returns the memory limit of the interpreter in bytes. It covers the Lua heap, and what is built
+    /// from a script's values: commands, messages, the reply and the buffers of libraries.
+    fn memory_max(&self) -> usize {
+        256 << 20
+    }
+
+    /// Reserves a total of `bytes` for the interpreter, until it is dropped. May block.
+    ///
+    /// # Errors
+    /// How the script is stopped instead. A total above [`Control::memory_max`] must be refused.
+    fn reserve(&mut self, bytes: usize) -> std::result::Result<(), Stop> {
+        let max = self.memory_max();
+        if bytes <= max { Ok(()) } else { Err(Stop::out_of_memory(max)) }
     }
 
     /// The script that runs carries out this command.
@@ -74,31 +97,60 @@ pub enum Stop {
     Later,
 }
 
+impl Stop {
+    /// Returns the stop for a script that exceeds a memory limit of `bytes_max`.
+    pub fn out_of_memory(bytes_max: usize) -> Self {
+        let text = format!("ERR not enough memory: a script may use at most {bytes_max} bytes");
+        Self::With(text.into())
+    }
+}
+
 pub(crate) struct Watch {
     control: RefCell<Box<dyn Control>>,
     stop: RefCell<Option<Stop>>,
+    /// Whether [`Watch::run`] is running. The code that sets up a sandbox has no limits.
+    is_running: Cell<bool>,
     is_stopped: Cell<bool>,
+    memory_max: usize,
+    /// What the control has reserved, for the heap and the charges together.
+    reserved: Cell<usize>,
+    /// Memory outside the heap: see [`crate::memory::Charge`].
+    charged: Cell<usize>,
+    /// The part of `charged` that belongs to earlier writes of the batch.
+    settled: Cell<usize>,
+    /// Invariant: `reserved - charged`, or 0. The VM reads it at every allocation.
+    heap_granted: Cell<usize>,
 }
 
 impl Watch {
     pub(crate) fn new(control: impl Control + 'static) -> Self {
         let control: Box<dyn Control> = Box::new(control);
         Self {
+            memory_max: control.memory_max(),
             control: RefCell::new(control),
             stop: RefCell::default(),
+            is_running: Cell::new(false),
             is_stopped: Cell::new(false),
+            reserved: Cell::new(0),
+            charged: Cell::new(0),
+            settled: Cell::new(0),
+            heap_granted: Cell::new(0),
         }
     }
 
-    pub(crate) fn begin(&self, call: Option<&Fcall>) {
+    /// Runs `work` under the limits, and returns its result and how it was stopped. `call` is the
+    /// function call that it belongs to.
+    pub(crate) fn run<T>(
+        &self,
+        call: Option<&Fcall>,
+        work: impl FnOnce() -> Result<T>,
+    ) -> (Result<T>, Option<Stop>) {
+        self.is_running.set(true);
         self.is_stopped.set(false);
-        self.stop.take();
         self.control.borrow_mut().begin(call);
-    }
-
-    /// The script has ended. Returns how it was stopped.
-    pub(crate) fn ends(&self) -> Option<Stop> {
-        self.stop.take()
+        let result = vm::metered(self, || self.check().and_then(|()| work()));
+        self.is_running.set(false);
+        (result, self.stop.take())
     }
 
     pub(crate) fn kill(&self, functions: bool) -> bool {
@@ -118,6 +170,11 @@ impl Watch {
     }
 
     pub(crate) fn end_write(&self, is_final: bool) {
+        if is_final {
+            self.settled.set(self.charged.get());
+        } else {
+            self.set_charged(self.settled.get());
+        }
         self.control.borrow_mut().end_write(is_final);
     }
 
@@ -125,24 +182,107 @@ impl Watch {
         self.control.borrow_mut().receivers(message)
     }
 
-    pub(crate) fn is_stopped(&self) -> bool {
-        self.is_stopped.get()
-    }
-
-    /// Has the script stop.
+    /// Stops the script. It runs no further instruction, even if it catches the returned error.
     pub(crate) fn stop(&self, how: Stop) -> Error {
         if !self.is_stopped.replace(true) {
             self.stop.replace(Some(how));
         }
-        Error::runtime("stopped")
+        vm::interrupt();
+        stopped()
     }
 
     /// Fails once the script has to stop, and from then on.
     pub(crate) fn check(&self) -> Result<()> {
-        if self.is_stopped.get() {
-            return Err(Error::runtime("stopped"));
+        if !self.is_running.get() {
+            return Ok(());
         }
+        if self.is_stopped.get() {
+            return Err(stopped());
+        }
+        vm::refuel(FUEL_BETWEEN_LOOKS);
         let stop = self.control.borrow_mut().look();
         stop.map_or(Ok(()), |how| Err(self.stop(how)))
     }
+
+    /// Charges fuel for work outside the VM, and calls [`Watch::check`] when none is left.
+    #[inline]
+    pub(crate) fn spend(&self, fuel: usize) -> Result<()> {
+        if vm::spend(fuel) { Ok(()) } else { self.check() }
+    }
+
+    pub(crate) fn memory_max(&self) -> usize {
+        self.memory_max
+    }
+
+    /// Counts memory outside the heap against the limit, or stops the script.
+    pub(crate) fn charge(&self, lua: &Lua, bytes: usize) -> Result<()> {
+        let charged = self.charged.get().saturating_add(bytes);
+        let total = || charged.saturating_add(lua.used_memory());
+        if total() > self.reserved.get() {
+            if total() > self.memory_max {
+                lua.gc_collect()?;
+            }
+            self.reserve(total())?;
+        }
+        self.set_charged(charged);
+        Ok(())
+    }
+
+    /// Counts memory that is already allocated, so that the batch's next script has less.
+    pub(crate) fn retain(&self, bytes: usize) {
+        self.set_charged(self.charged.get() + bytes);
+    }
+
+    pub(crate) fn release(&self, bytes: usize) {
+        self.set_charged(self.charged.get() - bytes);
+    }
+
+    /// Releases what earlier scripts have retained.
+    pub(crate) fn release_all(&self) {
+        self.settled.set(0);
+        self.set_charged(0);
+    }
+
+    fn set_charged(&self, bytes: usize) {
+        self.charged.set(bytes);
+        self.heap_granted.set(self.reserved.get().saturating_sub(bytes));
+    }
+
+    fn reserve(&self, total: usize) -> Result<()> {
+        if total <= self.reserved.get() {
+            return Ok(());
+        }
+        if self.is_stopped.get() {
+            return Err(stopped());
+        }
+        let total = total.saturating_add(RESERVATION_BYTES).min(self.memory_max).max(total);
+        let granted = self.control.borrow_mut().reserve(total);
+        granted.map_err(|how| self.stop(how))?;
+        self.reserved.set(total);
+        self.set_charged(self.charged.get());
+        Ok(())
+    }
+}
+
+impl vm::Limits for Watch {
+    fn heap_granted(&self) -> &Cell<usize> {
+        &self.heap_granted
+    }
+
+    fn heap_max(&self) -> usize {
+        self.memory_max.saturating_sub(self.charged.get())
+    }
+
+    fn poll(&self) -> bool {
+        self.check().is_ok()
+    }
+
+    fn grow(&self, heap: usize) -> bool {
+        self.reserve(heap.saturating_add(self.charged.get())).is_ok()
+    }
+}
+
+/// Returns the error that unwinds a stopped script. The reply comes from its [`Stop`].
+fn stopped() -> Error {
+    Error::runtime("stopped")
 }

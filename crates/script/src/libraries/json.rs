@@ -8,12 +8,13 @@ use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Result, Table, Value};
 
-use super::{is_given, number};
-use crate::failure::bad_argument;
+use super::{is_given, metered, number};
+use crate::failure::{bad_argument, describe};
+use crate::watch::Watch;
 
 /// What a script can choose.
 #[derive(Clone, Copy)]
-struct Settings {
+pub(super) struct Settings {
     /// Whether an array with many gaps becomes an object instead of an error.
     sparse_converts: bool,
     /// An array is sparse if its length is more than so many times the number of its elements; 0: never.
@@ -40,43 +41,52 @@ enum Invalid {
 /// Deeper values are refused whatever a script chooses: they are written and read by recursion.
 const DEPTH_MAX: i32 = 1000;
 
-const SETTINGS: Settings = Settings {
-    sparse_converts: false,
-    sparse_ratio: 2,
-    sparse_safe: 10,
-    encode_depth: 1000,
-    decode_depth: 1000,
-    digits: 14,
-    keeps_buffer: true,
-    encode_invalid: Invalid::Refused,
-    decode_invalid: Invalid::Written,
-};
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            sparse_converts: false,
+            sparse_ratio: 2,
+            sparse_safe: 10,
+            encode_depth: 1000,
+            decode_depth: 1000,
+            digits: 14,
+            keeps_buffer: true,
+            encode_invalid: Invalid::Refused,
+            decode_invalid: Invalid::Written,
+        }
+    }
+}
 
-/// The library, with settings of its own.
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+/// Creates an instance of the library that uses `settings`.
+pub(super) fn library(
+    lua: &Lua,
+    watch: &Rc<Watch>,
+    settings: &Rc<Cell<Settings>>,
+) -> Result<Table> {
     let library = lua.create_table()?;
-    let settings = Rc::new(Cell::new(SETTINGS));
     library.raw_set("_NAME", "cjson")?;
     library.raw_set("_VERSION", "2.1.0")?;
     library.raw_set("null", Value::NULL)?;
-    library.raw_set("new", lua.create_function(|lua, _: MultiValue| self::library(lua))?)?;
-    let own = Rc::clone(&settings);
-    let encode = move |lua: &Lua, args: MultiValue| {
+    let own = Rc::clone(watch);
+    let new = move |lua: &Lua, _: MultiValue| self::library(lua, &own, &Rc::default());
+    library.raw_set("new", lua.create_function(new)?)?;
+    let own = Rc::clone(settings);
+    let encode = move |lua: &Lua, watch: &Watch, args: MultiValue| {
         let [value] = args.as_slices().0 else {
             return Err(bad_argument(lua, 1, "expected 1 argument"));
         };
-        lua.create_string(encode::encode(lua, value, own.get())?)
+        encode::encode(lua, watch, value, own.get())
     };
-    library.raw_set("encode", lua.create_function(encode)?)?;
-    let own = Rc::clone(&settings);
-    let decode = move |lua: &Lua, args: MultiValue| {
+    library.raw_set("encode", metered(lua, watch, encode)?)?;
+    let own = Rc::clone(settings);
+    let decode = move |lua: &Lua, watch: &Watch, args: MultiValue| {
         if args.len() != 1 {
             return Err(bad_argument(lua, 1, "expected 1 argument"));
         }
-        decode::decode(lua, &super::string(lua, &args, 0)?, own.get())
+        decode::decode(lua, watch, &super::string(lua, &args, 0)?, own.get())
     };
-    library.raw_set("decode", lua.create_function(decode)?)?;
-    provide_settings(lua, &library, &settings)?;
+    library.raw_set("decode", metered(lua, watch, decode)?)?;
+    provide_settings(lua, &library, settings)?;
     Ok(library)
 }
 
@@ -131,10 +141,7 @@ fn provide_settings(lua: &Lua, library: &Table, settings: &Rc<Cell<Settings>>) -
                 Some(Value::String(word)) if *word == "on" => {
                     *place(&mut changed) = Invalid::Written;
                 }
-                Some(other) => {
-                    let what = format!("invalid option '{}'", other.to_string()?);
-                    return Err(bad_argument(lua, 1, &what));
-                }
+                Some(other) => return Err(invalid_option(lua, other)),
             }
             settings.set(changed);
             Ok(match *place(&mut changed) {
@@ -173,10 +180,12 @@ fn set_switch(lua: &Lua, args: &MultiValue, setting: &mut bool) -> Result<()> {
         Some(Value::Boolean(is_on)) => *setting = *is_on,
         Some(Value::String(word)) if *word == "on" => *setting = true,
         Some(Value::String(word)) if *word == "off" => *setting = false,
-        Some(other) => {
-            let what = format!("invalid option '{}'", other.to_string()?);
-            return Err(bad_argument(lua, 1, &what));
-        }
+        Some(other) => return Err(invalid_option(lua, other)),
     }
     Ok(())
+}
+
+fn invalid_option(lua: &Lua, option: &Value) -> mlua::Error {
+    let what = format!("invalid option '{}'", String::from_utf8_lossy(&describe(option)));
+    bad_argument(lua, 1, &what)
 }

@@ -1,155 +1,157 @@
 //! `cmsgpack`: values as MessagePack, and back.
 
+use std::rc::Rc;
+
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::{is_given, number, string};
+use super::{is_given, metered, number, push_result, string};
 use crate::failure::{bad_argument, fail};
+use crate::memory::Buffer;
 use crate::numbers::integer;
+use crate::watch::Watch;
 
 /// Tables that lie deeper are written as nil.
 const DEPTH_MAX: usize = 16;
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+/// Deeper input is refused: it is read by recursion.
+const UNPACK_DEPTH_MAX: usize = 1000;
+
+pub(super) fn library(lua: &Lua, watch: &Rc<Watch>) -> Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("_NAME", "cmsgpack")?;
     library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     library.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;
     library.raw_set("_DESCRIPTION", "MessagePack C implementation for Lua")?;
-    library.raw_set("pack", lua.create_function(pack)?)?;
-    let unpack = |lua: &Lua, args: MultiValue| unpack(lua, &string(lua, &args, 0)?, 0, 0);
-    library.raw_set("unpack", lua.create_function(unpack)?)?;
-    library.raw_set("unpack_one", lua.create_function(unpack_one)?)?;
-    library.raw_set("unpack_limit", lua.create_function(unpack_limit)?)?;
+    library.raw_set("pack", metered(lua, watch, pack)?)?;
+    library.raw_set("unpack", metered(lua, watch, unpack_all)?)?;
+    library.raw_set("unpack_one", metered(lua, watch, unpack_one)?)?;
+    library.raw_set("unpack_limit", metered(lua, watch, unpack_limit)?)?;
     Ok(library)
 }
 
-fn pack(lua: &Lua, args: MultiValue) -> Result<LuaString> {
+fn pack(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<LuaString> {
     if args.is_empty() {
         return Err(bad_argument(lua, 0, "MessagePack pack needs input."));
     }
-    let mut out = Vec::new();
-    args.iter().try_for_each(|value| put(value, 0, &mut out))?;
-    lua.create_string(out)
+    let mut writer = Writer { watch, out: Buffer::new(lua, watch) };
+    args.iter().try_for_each(|value| writer.value(value, 0))?;
+    writer.out.finish()
 }
 
-/// Appends a length with its tag: in the short form, or in one, two or four bytes.
-fn put_length(length: usize, short: Option<u8>, long: [Option<u8>; 3], out: &mut Vec<u8>) {
-    let [one, two, four] = long;
-    match (length, short, one) {
-        (_, Some(tag), _) => out.push(tag | length as u8),
-        (0..=0xff, _, Some(tag)) => out.extend([tag, length as u8]),
-        (0..=0xffff, ..) => {
-            out.extend(two);
-            out.extend((length as u16).to_be_bytes());
-        }
-        _ => {
-            out.extend(four);
-            out.extend((length as u32).to_be_bytes());
+struct Writer<'a> {
+    watch: &'a Watch,
+    out: Buffer<'a>,
+}
+
+impl Writer<'_> {
+    /// Appends a tag and the lowest `bytes` bytes of a number.
+    fn tagged(&mut self, tag: u8, number: u64, bytes: usize) -> Result<()> {
+        self.out.push(tag)?;
+        self.out.extend(&number.to_be_bytes()[8 - bytes..])
+    }
+
+    /// Appends a length in two bytes after `tag`, or in four after the next tag.
+    fn long_length(&mut self, tag: u8, length: usize) -> Result<()> {
+        match length {
+            0..=0xffff => self.tagged(tag, length as u64, 2),
+            _ => self.tagged(tag + 1, length as u64, 4),
         }
     }
-}
 
-fn put(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
-    match value {
-        Value::String(text) => {
-            let text = text.as_bytes();
-            let short = (text.len() < 32).then_some(0xa0);
-            put_length(text.len(), short, [Some(0xd9), Some(0xda), Some(0xdb)], out);
-            out.extend_from_slice(&text);
-        }
-        Value::Boolean(value) => out.push(if *value { 0xc3 } else { 0xc2 }),
-        Value::Integer(number) => put_integer(*number, out),
-        Value::Number(number) => put_number(*number, out),
-        Value::Table(table) if depth < DEPTH_MAX => put_table(table, depth, out)?,
-        _ => out.push(0xc0),
-    }
-    Ok(())
-}
-
-fn put_number(number: f64, out: &mut Vec<u8>) {
-    let is_whole = number.fract() == 0.0 && number.abs() < 9_223_372_036_854_775_808.0;
-    if is_whole {
-        put_integer(number as i64, out);
-    } else if f64::from(number as f32) == number {
-        out.push(0xca);
-        out.extend((number as f32).to_be_bytes());
-    } else {
-        out.push(0xcb);
-        out.extend(number.to_be_bytes());
-    }
-}
-
-fn put_integer(number: i64, out: &mut Vec<u8>) {
-    match number {
-        -32..0x80 => out.push(number as u8),
-        0x80..=0xff => out.extend([0xcc, number as u8]),
-        0x100..=0xffff => {
-            out.push(0xcd);
-            out.extend((number as u16).to_be_bytes());
-        }
-        0x1_0000..=0xffff_ffff => {
-            out.push(0xce);
-            out.extend((number as u32).to_be_bytes());
-        }
-        0x1_0000_0000.. => {
-            out.push(0xcf);
-            out.extend(number.to_be_bytes());
-        }
-        -0x80.. => out.extend([0xd0, number as u8]),
-        -0x8000.. => {
-            out.push(0xd1);
-            out.extend((number as i16).to_be_bytes());
-        }
-        -0x8000_0000.. => {
-            out.push(0xd2);
-            out.extend((number as i32).to_be_bytes());
-        }
-        _ => {
-            out.push(0xd3);
-            out.extend(number.to_be_bytes());
+    fn value(&mut self, value: &Value, depth: usize) -> Result<()> {
+        self.watch.spend(1)?;
+        match value {
+            Value::String(text) => self.string(&text.as_bytes()),
+            Value::Boolean(value) => self.out.push(if *value { 0xc3 } else { 0xc2 }),
+            Value::Integer(number) => self.integer(*number),
+            Value::Number(number) => self.number(*number),
+            Value::Table(table) if depth < DEPTH_MAX => self.table(table, depth + 1),
+            _ => self.out.push(0xc0),
         }
     }
-}
 
-fn put_table(table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<()> {
-    let (mut count, mut largest, mut is_array) = (0_usize, 0, true);
-    table.for_each(|key: Value, _: Value| {
-        count += 1;
-        match key {
-            Value::Integer(place) if place > 0 => largest = largest.max(place as usize),
-            _ => is_array = false,
+    fn string(&mut self, text: &[u8]) -> Result<()> {
+        match text.len() {
+            length @ 0..32 => self.out.push(0xa0 | length as u8)?,
+            length @ 32..=0xff => self.tagged(0xd9, length as u64, 1)?,
+            length => self.long_length(0xda, length)?,
+        }
+        self.out.extend(text)
+    }
+
+    fn number(&mut self, number: f64) -> Result<()> {
+        let is_whole = number.fract() == 0.0 && number.abs() < 9_223_372_036_854_775_808.0;
+        if is_whole {
+            self.integer(number as i64)
+        } else if f64::from(number as f32) == number {
+            self.tagged(0xca, (number as f32).to_bits().into(), 4)
+        } else {
+            self.tagged(0xcb, number.to_bits(), 8)
+        }
+    }
+
+    fn integer(&mut self, number: i64) -> Result<()> {
+        let (tag, bytes) = match number {
+            -32..0x80 => (number as u8, 0),
+            0x80..=0xff => (0xcc, 1),
+            0x100..=0xffff => (0xcd, 2),
+            0x1_0000..=0xffff_ffff => (0xce, 4),
+            0x1_0000_0000.. => (0xcf, 8),
+            -0x80.. => (0xd0, 1),
+            -0x8000.. => (0xd1, 2),
+            -0x8000_0000.. => (0xd2, 4),
+            _ => (0xd3, 8),
+        };
+        self.tagged(tag, number.cast_unsigned(), bytes)
+    }
+
+    /// Appends a table whose elements are at `depth`.
+    fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
+        let (mut count, mut largest, mut is_array) = (0_usize, 0, true);
+        table.for_each(|key: Value, _: Value| {
+            count += 1;
+            match key {
+                Value::Integer(place) if place > 0 => largest = largest.max(place as usize),
+                _ => is_array = false,
+            }
+            self.watch.spend(1)
+        })?;
+        let is_array = is_array && largest == count;
+        let (short, long) = if is_array { (0x90, 0xdc) } else { (0x80, 0xde) };
+        match count {
+            0..16 => self.out.push(short | count as u8)?,
+            _ => self.long_length(long, count)?,
+        }
+        if is_array {
+            return (1..=count).try_for_each(|at| self.value(&table.raw_get(at)?, depth));
+        }
+        for pair in table.pairs::<Value, Value>() {
+            let (key, value) = pair?;
+            self.value(&key, depth)?;
+            self.value(&value, depth)?;
         }
         Ok(())
-    })?;
-    if is_array && largest == count {
-        let short = (count < 16).then_some(0x90);
-        put_length(count, short, [None, Some(0xdc), Some(0xdd)], out);
-        return (1..=count).try_for_each(|at| put(&table.raw_get(at)?, depth + 1, out));
     }
-    let short = (count < 16).then_some(0x80);
-    put_length(count, short, [None, Some(0xde), Some(0xdf)], out);
-    for pair in table.pairs::<Value, Value>() {
-        let (key, value) = pair?;
-        put(&key, depth + 1, out)?;
-        put(&value, depth + 1, out)?;
-    }
-    Ok(())
 }
 
-fn unpack_one(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
+fn unpack_all(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
+    unpack(lua, watch, &string(lua, &args, 0)?, 0, 0)
+}
+
+fn unpack_one(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
     let offset = if is_given(&args, 1) { integer(number(lua, &args, 1)?) } else { 0 };
-    unpack(lua, &string(lua, &args, 0)?, 1, offset)
+    unpack(lua, watch, &string(lua, &args, 0)?, 1, offset)
 }
 
-fn unpack_limit(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
+fn unpack_limit(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
     let limit = integer(number(lua, &args, 1)?);
     let offset = if is_given(&args, 2) { integer(number(lua, &args, 2)?) } else { 0 };
-    unpack(lua, &string(lua, &args, 0)?, limit, offset)
+    unpack(lua, watch, &string(lua, &args, 0)?, limit, offset)
 }
 
 /// Reads `limit` values. The first result is where to go on, -1 at the end. Without limit and offset all values are
 /// read, and are the only results.
-fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64) -> Result<MultiValue> {
+fn unpack(lua: &Lua, watch: &Watch, text: &[u8], limit: i64, offset: i64) -> Result<MultiValue> {
     let length = text.len();
     if offset < 0 || limit < 0 {
         // The original names the length as the limit, and of the offset its lowest bits.
@@ -163,11 +165,11 @@ fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64) -> Result<MultiValue>
         let text = format!("Start offset {offset} greater than input length {length}.");
         return Err(fail(lua, &text));
     };
-    let mut reader = Reader { lua, rest };
+    let mut reader = Reader { lua, watch, rest, depth: 0 };
     let mut values = Vec::new();
     let reads_all = limit == 0 && offset == 0;
     while !reader.rest.is_empty() && (reads_all || values.len() < limit as usize) {
-        values.push(reader.value()?);
+        push_result(lua, &mut values, reader.value()?)?;
     }
     if !reads_all {
         let next = if reader.rest.is_empty() { -1 } else { (length - reader.rest.len()) as i64 };
@@ -178,7 +180,9 @@ fn unpack(lua: &Lua, text: &[u8], limit: i64, offset: i64) -> Result<MultiValue>
 
 struct Reader<'a> {
     lua: &'a Lua,
+    watch: &'a Watch,
     rest: &'a [u8],
+    depth: usize,
 }
 
 impl Reader<'_> {
@@ -203,6 +207,17 @@ impl Reader<'_> {
     }
 
     fn value(&mut self) -> Result<Value> {
+        self.watch.spend(1)?;
+        if self.depth > UNPACK_DEPTH_MAX {
+            return Err(fail(self.lua, "stack overflow (too many nested data structures)"));
+        }
+        self.depth += 1;
+        let value = self.tagged();
+        self.depth -= 1;
+        value
+    }
+
+    fn tagged(&mut self) -> Result<Value> {
         let tag = self.unsigned(1)? as u8;
         Ok(match tag {
             0..0x80 => Value::Number(f64::from(tag)),

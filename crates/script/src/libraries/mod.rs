@@ -7,23 +7,61 @@ mod patterns;
 mod random;
 mod structs;
 
+use std::cell::Cell;
 use std::rc::Rc;
 
-use mlua::{FromLua, Lua, MultiValue, Result, Table, Value};
+use mlua::{BorrowedBytes, FromLua, Function, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
 
-use crate::Watch;
-use crate::failure::wrong_type;
+use crate::failure::{fail, wrong_type};
+use crate::watch::Watch;
+
+/// Values that a function can return at once: Lua's `LUAI_MAXCSTACK`.
+const RESULTS_MAX: usize = 8000;
+
+/// The state of the libraries that a script can change.
+#[derive(Default)]
+pub(crate) struct Settings {
+    json: Rc<Cell<json::Settings>>,
+    random: Rc<Cell<random::Generator>>,
+}
+
+impl Settings {
+    /// Undoes whatever the previous script has set, and seeds `math.random`.
+    pub(crate) fn reset(&self, seed: u64) {
+        self.json.take();
+        self.random.set(random::Generator::with_state(seed));
+    }
+}
 
 /// All of them, in a table by their names.
-pub(crate) fn all(lua: &Lua, watch: &Rc<Watch>) -> Result<Table> {
+pub(crate) fn all(lua: &Lua, watch: &Rc<Watch>, settings: &Settings) -> Result<Table> {
     let libraries = lua.create_table()?;
     libraries.raw_set("bit", bits::library(lua)?)?;
-    libraries.raw_set("cjson", json::library(lua)?)?;
-    libraries.raw_set("cmsgpack", message_pack::library(lua)?)?;
+    libraries.raw_set("cjson", json::library(lua, watch, &settings.json)?)?;
+    libraries.raw_set("cmsgpack", message_pack::library(lua, watch)?)?;
     libraries.raw_set("patterns", patterns::library(lua, watch)?)?;
-    libraries.raw_set("random", random::library(lua)?)?;
-    libraries.raw_set("struct", structs::library(lua)?)?;
+    libraries.raw_set("random", random::library(lua, &settings.random)?)?;
+    libraries.raw_set("struct", structs::library(lua, watch)?)?;
     Ok(libraries)
+}
+
+/// Creates a Lua function that charges its time and memory to the running script.
+fn metered<R: IntoLuaMulti>(
+    lua: &Lua,
+    watch: &Rc<Watch>,
+    function: impl Fn(&Lua, &Watch, MultiValue) -> Result<R> + 'static,
+) -> Result<Function> {
+    let watch = Rc::clone(watch);
+    lua.create_function(move |lua, args| function(lua, &watch, args))
+}
+
+/// Adds a value to the results of a function, unless there are too many.
+fn push_result(lua: &Lua, results: &mut Vec<Value>, value: Value) -> Result<()> {
+    if results.len() >= RESULTS_MAX {
+        return Err(fail(lua, "stack overflow (too many results)"));
+    }
+    results.push(value);
+    Ok(())
 }
 
 /// The number that an argument is, or the error for something else.
@@ -38,14 +76,15 @@ fn number(lua: &Lua, args: &MultiValue, at: usize) -> Result<f64> {
     number.ok_or_else(|| wrong_type(lua, at + 1, "number", found))
 }
 
-/// The bytes that an argument is: a string, or a number as one.
-fn string(lua: &Lua, args: &MultiValue, at: usize) -> Result<Vec<u8>> {
-    match args.get(at) {
-        Some(Value::String(text)) => Ok(text.as_bytes().to_vec()),
-        Some(Value::Integer(number)) => Ok(crate::numbers::whole(*number, 14).into_bytes()),
-        Some(Value::Number(number)) => Ok(crate::numbers::format(*number, 14).into_bytes()),
-        found => Err(wrong_type(lua, at + 1, "string", found)),
-    }
+/// Borrows the bytes of an argument: a string, or a number as one.
+fn string(lua: &Lua, args: &MultiValue, at: usize) -> Result<BorrowedBytes> {
+    let digits = match args.get(at) {
+        Some(Value::String(text)) => return Ok(text.as_bytes()),
+        Some(Value::Integer(number)) => crate::numbers::whole(*number, 14),
+        Some(Value::Number(number)) => crate::numbers::format(*number, 14),
+        found => return Err(wrong_type(lua, at + 1, "string", found)),
+    };
+    Ok(lua.create_string(digits)?.as_bytes())
 }
 
 /// Whether an argument is there and not nil.

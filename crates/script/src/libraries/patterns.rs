@@ -7,59 +7,87 @@ mod matcher;
 
 use std::rc::Rc;
 
+use memchr::{memchr, memmem};
 use mlua::{FromLua, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::{is_given, number, string};
+use super::{is_given, metered, number, string};
 use crate::Watch;
-use crate::failure::{bad_argument, fail, type_name};
+use crate::failure::{SANDBOX, bad_argument, fail, raised, type_name};
+use crate::memory::Buffer;
 use crate::numbers::integer;
 use matcher::{Capture, Matcher};
+
+/// The Lua side of `gmatch` and `gsub`. An iterator holds its strings as upvalues, where they are
+/// neither copied nor hidden from the collector.
+const HELPERS: &str = "
+local next_match = ...
+local function iterator(text, pattern)
+  local from = 0
+  local function advance(next, ...)
+    from = next
+    return ...
+  end
+  return function() return advance(next_match(text, pattern, from)) end
+end
+return iterator, pcall, function(table, key) return table[key] end";
+
+/// How `gsub` runs the script's code: under `pcall`, since `mlua` would copy an error of any length.
+struct Callbacks {
+    pcall: Function,
+    index: Function,
+}
+
+impl Callbacks {
+    fn call(&self, function_and_args: impl IntoLuaMulti) -> Result<Value> {
+        let (is_ok, value) = self.pcall.call(function_and_args)?;
+        if is_ok { Ok(value) } else { Err(raised(value)) }
+    }
+}
 
 /// The functions, in a table by their names.
 pub(super) fn library(lua: &Lua, watch: &Rc<Watch>) -> Result<Table> {
     let library = lua.create_table()?;
     for (name, finds) in [("find", true), ("match", false)] {
-        let watch = Rc::clone(watch);
-        let function = move |lua: &Lua, args: MultiValue| search(lua, &args, finds, &watch);
-        library.raw_set(name, lua.create_function(function)?)?;
+        let function =
+            metered(lua, watch, move |lua, watch, args| search(lua, &args, finds, watch));
+        library.raw_set(name, function?)?;
     }
-    for name in ["gmatch", "gfind"] {
-        let watch = Rc::clone(watch);
-        let function = move |lua: &Lua, args: MultiValue| all(lua, &args, &watch);
-        library.raw_set(name, lua.create_function(function)?)?;
-    }
-    let watch = Rc::clone(watch);
-    let function = move |lua: &Lua, args: MultiValue| replace(lua, &args, &watch);
-    library.raw_set("gsub", lua.create_function(function)?)?;
+    let (iterator, pcall, index): (Function, _, _) =
+        lua.load(HELPERS).set_name(SANDBOX).call(metered(lua, watch, next_match)?)?;
+    let all = lua.create_function(move |lua, args: MultiValue| {
+        let (text, pattern) = (string(lua, &args, 0)?, string(lua, &args, 1)?);
+        iterator.call::<Function>((text, pattern))
+    })?;
+    library.raw_set("gmatch", &all)?;
+    library.raw_set("gfind", all)?;
+    let callbacks = Callbacks { pcall, index };
+    let gsub = metered(lua, watch, move |lua, watch, args| replace(lua, &args, watch, &callbacks));
+    library.raw_set("gsub", gsub?)?;
     Ok(library)
 }
 
-/// A pattern ends at its first zero byte.
-fn pattern(lua: &Lua, args: &MultiValue) -> Result<Vec<u8>> {
-    let mut pattern = string(lua, args, 1)?;
-    if let Some(end) = pattern.iter().position(|byte| *byte == 0) {
-        pattern.truncate(end);
-    }
-    Ok(pattern)
+/// Cuts a pattern off at its first zero byte.
+fn until_zero(pattern: &[u8]) -> &[u8] {
+    &pattern[..memchr(0, pattern).unwrap_or(pattern.len())]
 }
 
 fn search(lua: &Lua, args: &MultiValue, finds: bool, watch: &Watch) -> Result<MultiValue> {
     let (text, whole_pattern) = (string(lua, args, 0)?, string(lua, args, 1)?);
     let begin = if is_given(args, 2) { number(lua, args, 2)? as i64 } else { 1 };
     let begin = if begin < 0 { begin + text.len() as i64 + 1 } else { begin };
-    let begin = usize::try_from(begin - 1).unwrap_or(0).min(text.len());
+    let begin = usize::try_from(begin.saturating_sub(1)).unwrap_or(0).min(text.len());
     let is_plain = !matches!(args.get(3), None | Some(Value::Nil | Value::Boolean(false)));
     let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
-    let pattern = pattern(lua, args)?;
+    let pattern = until_zero(&whole_pattern);
     if finds && (is_plain || !pattern.iter().any(is_special)) {
-        let Some(found) = position(&text[begin..], &whole_pattern) else {
+        let Some(found) = memmem::find(&text[begin..], &whole_pattern) else {
             return Value::Nil.into_lua_multi(lua);
         };
         return (begin + found + 1, begin + found + whole_pattern.len()).into_lua_multi(lua);
     }
     let (is_anchored, pattern) = match pattern.strip_prefix(b"^") {
         Some(rest) => (true, rest),
-        None => (false, &pattern[..]),
+        None => (false, pattern),
     };
     let mut matcher = Matcher::new(lua, &text, pattern, watch);
     for from in begin..=text.len() {
@@ -78,40 +106,28 @@ fn search(lua: &Lua, args: &MultiValue, finds: bool, watch: &Watch) -> Result<Mu
     Value::Nil.into_lua_multi(lua)
 }
 
-/// Where `wanted` is in `text`.
-fn position(text: &[u8], wanted: &[u8]) -> Option<usize> {
-    let Some(first) = wanted.first() else { return Some(0) };
-    let mut from = 0;
-    loop {
-        from += text[from..].iter().position(|byte| byte == first)?;
-        if text[from..].starts_with(wanted) {
-            return Some(from);
+/// Takes the text, pattern and offset of a `gmatch`. Returns the next offset, then the captures.
+fn next_match(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
+    let (text, pattern) = (string(lua, &args, 0)?, string(lua, &args, 1)?);
+    let mut matcher = Matcher::new(lua, &text, until_zero(&pattern), watch);
+    for from in number(lua, &args, 2)? as usize..=text.len() {
+        if let Some(end) = matcher.at(from)? {
+            // Behind an empty match it goes on with the next byte.
+            let next = if end == from { end + 1 } else { end };
+            return (next, matcher.captures(from, end, true)?).into_lua_multi(lua);
         }
-        from += 1;
     }
+    (text.len() + 1, Value::Nil).into_lua_multi(lua)
 }
 
-fn all(lua: &Lua, args: &MultiValue, watch: &Rc<Watch>) -> Result<Function> {
-    let (text, pattern) = (string(lua, args, 0)?, pattern(lua, args)?);
-    let watch = Rc::clone(watch);
-    let mut next = 0;
-    lua.create_function_mut(move |lua, _: MultiValue| {
-        let mut matcher = Matcher::new(lua, &text, &pattern, &watch);
-        let first = next;
-        for from in first..=text.len() {
-            if let Some(end) = matcher.at(from)? {
-                // Behind an empty match it goes on with the next byte.
-                next = if end == from { end + 1 } else { end };
-                return matcher.captures(from, end, true);
-            }
-        }
-        next = text.len() + 1;
-        Value::Nil.into_lua_multi(lua)
-    })
-}
-
-fn replace(lua: &Lua, args: &MultiValue, watch: &Watch) -> Result<(LuaString, usize)> {
-    let (text, pattern) = (string(lua, args, 0)?, pattern(lua, args)?);
+fn replace(
+    lua: &Lua,
+    args: &MultiValue,
+    watch: &Watch,
+    callbacks: &Callbacks,
+) -> Result<(LuaString, usize)> {
+    let (text, pattern) = (string(lua, args, 0)?, string(lua, args, 1)?);
+    let pattern = until_zero(&pattern);
     let replacement = match args.get(2) {
         Some(Value::Integer(_) | Value::Number(_)) => {
             Value::String(lua.create_string(string(lua, args, 2)?)?)
@@ -125,20 +141,20 @@ fn replace(lua: &Lua, args: &MultiValue, watch: &Watch) -> Result<(LuaString, us
     };
     let (is_anchored, pattern) = match pattern.strip_prefix(b"^") {
         Some(rest) => (true, rest),
-        None => (false, &pattern[..]),
+        None => (false, pattern),
     };
     let mut matcher = Matcher::new(lua, &text, pattern, watch);
-    let (mut out, mut from, mut count) = (Vec::with_capacity(text.len()), 0, 0);
+    let (mut out, mut from, mut count) = (Buffer::new(lua, watch), 0, 0);
     while count < most {
         let end = matcher.at(from)?;
         if let Some(end) = end {
             count += 1;
-            matcher.replaced(&replacement, from, end, &mut out)?;
+            matcher.replaced(&replacement, callbacks, from, end, &mut out)?;
         }
         match end.filter(|end| *end > from) {
             Some(end) => from = end,
             None if from < text.len() => {
-                out.push(text[from]);
+                out.push(text[from])?;
                 from += 1;
             }
             None => break,
@@ -147,8 +163,8 @@ fn replace(lua: &Lua, args: &MultiValue, watch: &Watch) -> Result<(LuaString, us
             break;
         }
     }
-    out.extend_from_slice(text.get(from..).unwrap_or_default());
-    Ok((lua.create_string(out)?, count))
+    out.extend(text.get(from..).unwrap_or_default())?;
+    Ok((out.finish()?, count))
 }
 
 impl Matcher<'_> {
@@ -175,22 +191,27 @@ impl Matcher<'_> {
     fn replaced(
         &self,
         replacement: &Value,
+        callbacks: &Callbacks,
         from: usize,
         end: usize,
-        out: &mut Vec<u8>,
+        out: &mut Buffer<'_>,
     ) -> Result<()> {
         let value = match replacement {
             Value::String(template) => {
                 return self.filled(&template.as_bytes(), from, end, out);
             }
-            Value::Function(function) => function.call::<Value>(self.captures(from, end, true)?)?,
-            Value::Table(table) => table.get(self.capture(0, from, end)?)?,
+            Value::Function(function) => {
+                callbacks.call((function, self.captures(from, end, true)?))?
+            }
+            Value::Table(table) => {
+                callbacks.call((&callbacks.index, table, self.capture(0, from, end)?))?
+            }
             _ => Value::Nil,
         };
         match value {
-            Value::Nil | Value::Boolean(false) => out.extend_from_slice(&self.text[from..end]),
+            Value::Nil | Value::Boolean(false) => out.extend(&self.text[from..end])?,
             Value::String(_) | Value::Integer(_) | Value::Number(_) => {
-                out.extend_from_slice(&LuaString::from_lua(value, self.lua)?.as_bytes());
+                out.extend(&LuaString::from_lua(value, self.lua)?.as_bytes())?;
             }
             other => {
                 let text = format!("invalid replacement value (a {})", type_name(&other));
@@ -201,21 +222,22 @@ impl Matcher<'_> {
     }
 
     /// Appends a template, with captures in the places of `%0` to `%9`.
-    fn filled(&self, template: &[u8], from: usize, end: usize, out: &mut Vec<u8>) -> Result<()> {
+    fn filled(&self, template: &[u8], from: usize, end: usize, out: &mut Buffer<'_>) -> Result<()> {
         let mut bytes = template.iter();
         while let Some(&byte) = bytes.next() {
+            self.watch.spend(1)?;
             if byte != b'%' {
-                out.push(byte);
+                out.push(byte)?;
                 continue;
             }
             match bytes.next() {
-                Some(b'0') => out.extend_from_slice(&self.text[from..end]),
+                Some(b'0') => out.extend(&self.text[from..end])?,
                 Some(digit @ b'1'..=b'9') => {
                     let value = self.capture(usize::from(digit - b'1'), from, end)?;
-                    out.extend_from_slice(&LuaString::from_lua(value, self.lua)?.as_bytes());
+                    out.extend(&LuaString::from_lua(value, self.lua)?.as_bytes())?;
                 }
-                Some(&other) => out.push(other),
-                None => out.push(0),
+                Some(&other) => out.push(other)?,
+                None => out.push(0)?,
             }
         }
         Ok(())

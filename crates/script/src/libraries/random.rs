@@ -10,10 +10,14 @@ use crate::failure::{bad_argument, fail};
 use crate::numbers::integer;
 
 /// The generator of `lrand48`.
-#[derive(Clone, Copy)]
-struct Generator(u64);
+#[derive(Clone, Copy, Default)]
+pub(super) struct Generator(u64);
 
 impl Generator {
+    pub(super) fn with_state(state: u64) -> Self {
+        Self(state)
+    }
+
     fn seeded(seed: i32) -> Self {
         Self(u64::from(seed.cast_unsigned()) << 16 | 0x330e)
     }
@@ -31,10 +35,9 @@ fn whole(lua: &Lua, args: &MultiValue, at: usize) -> Result<i32> {
 }
 
 /// `random` and `randomseed`.
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(super) fn library(lua: &Lua, state: &Rc<Cell<Generator>>) -> Result<Table> {
     let library = lua.create_table()?;
-    let state = Rc::new(Cell::new(Generator::seeded(0)));
-    let own = Rc::clone(&state);
+    let (own, state) = (Rc::clone(state), Rc::clone(state));
     let random = move |lua: &Lua, args: MultiValue| {
         const MAX: u32 = i32::MAX as u32;
         let mut generator = own.get();

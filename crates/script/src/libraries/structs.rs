@@ -1,10 +1,14 @@
 //! `struct`: values as C lays them out in memory, and back.
 
+use std::rc::Rc;
+
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
-use super::{is_given, number, string, wrong_type};
+use super::{is_given, metered, number, push_result, string, wrong_type};
 use crate::failure::{bad_argument, fail};
+use crate::memory::Buffer;
 use crate::numbers::integer;
+use crate::watch::Watch;
 
 /// The longest integer.
 const INTEGER_MAX: usize = 32;
@@ -12,11 +16,11 @@ const INTEGER_MAX: usize = 32;
 /// What `!` without a number aligns to.
 const ALIGNED_MAX: usize = 8;
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(super) fn library(lua: &Lua, watch: &Rc<Watch>) -> Result<Table> {
     let library = lua.create_table()?;
-    library.raw_set("pack", lua.create_function(pack)?)?;
-    library.raw_set("unpack", lua.create_function(unpack)?)?;
-    library.raw_set("size", lua.create_function(size)?)?;
+    library.raw_set("pack", metered(lua, watch, pack)?)?;
+    library.raw_set("unpack", metered(lua, watch, unpack)?)?;
+    library.raw_set("size", metered(lua, watch, size)?)?;
     Ok(library)
 }
 
@@ -40,6 +44,7 @@ enum Item {
 /// Reads a format.
 struct Format<'a> {
     lua: &'a Lua,
+    watch: &'a Watch,
     text: &'a [u8],
     is_little: bool,
     align: usize,
@@ -52,11 +57,20 @@ struct Format<'a> {
 }
 
 impl<'a> Format<'a> {
-    fn new(lua: &'a Lua, text: &'a [u8]) -> Self {
+    fn new(lua: &'a Lua, watch: &'a Watch, text: &'a [u8]) -> Self {
         // As a string of C it ends with its first zero byte.
         let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
         let is_little = cfg!(target_endian = "little");
-        Self { lua, text, is_little, align: 1, total: 0, room: usize::MAX, is_lenient: false }
+        Self {
+            lua,
+            watch,
+            text,
+            is_little,
+            align: 1,
+            total: 0,
+            room: usize::MAX,
+            is_lenient: false,
+        }
     }
 
     fn number(&mut self, otherwise: usize) -> Result<usize> {
@@ -83,6 +97,7 @@ impl<'a> Format<'a> {
     /// The next item, with its size and the padding before it.
     fn next(&mut self) -> Result<Option<(Item, usize, usize)>> {
         while let Some((&option, rest)) = self.text.split_first() {
+            self.watch.spend(1)?;
             self.text = rest;
             let of = |bytes, is_signed| Item::Integer { bytes, is_signed };
             let item = match option {
@@ -145,24 +160,24 @@ fn too_short(lua: &Lua) -> Error {
     bad_argument(lua, 2, "data string too short")
 }
 
-fn pack(lua: &Lua, args: MultiValue) -> Result<LuaString> {
+fn pack(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<LuaString> {
     let text = string(lua, &args, 0)?;
-    let mut format = Format::new(lua, &text);
-    let (mut out, mut at) = (Vec::new(), 1);
+    let mut format = Format::new(lua, watch, &text);
+    let (mut out, mut at) = (Buffer::new(lua, watch), 1);
     while let Some((item, bytes, padding)) = format.next()? {
-        out.resize(out.len() + padding, 0);
+        out.pad(padding)?;
         match item {
             Item::Integer { bytes, .. } => {
                 let number = integer(argument(lua, &args, at)?);
-                put(&mut out, &extended(number, bytes), format.is_little);
+                put(&mut out, &extended(number, bytes), format.is_little)?;
             }
             Item::Float => {
                 let number = argument(lua, &args, at)? as f32;
-                put(&mut out, &number.to_le_bytes(), format.is_little);
+                put(&mut out, &number.to_le_bytes(), format.is_little)?;
             }
             Item::Double => {
                 let number = argument(lua, &args, at)?;
-                put(&mut out, &number.to_le_bytes(), format.is_little);
+                put(&mut out, &number.to_le_bytes(), format.is_little)?;
             }
             Item::Fixed(_) | Item::Ended => {
                 let text =
@@ -171,18 +186,18 @@ fn pack(lua: &Lua, args: MultiValue) -> Result<LuaString> {
                 let Some(front) = text.get(..wanted) else {
                     return Err(bad_argument(lua, at + 2, "string too short"));
                 };
-                out.extend_from_slice(front);
-                out.extend(matches!(item, Item::Ended).then_some(0));
+                out.extend(front)?;
+                out.pad(matches!(item, Item::Ended).into())?;
             }
             Item::Padding => {
-                out.push(0);
+                out.pad(1)?;
                 at -= 1;
             }
         }
         at += 1;
         format.total = out.len();
     }
-    lua.create_string(out)
+    out.finish()
 }
 
 /// The number to be packed.
@@ -204,21 +219,21 @@ fn extended(number: i64, bytes: usize) -> Vec<u8> {
 }
 
 /// Appends bytes that have the lowest first.
-fn put(out: &mut Vec<u8>, bytes: &[u8], is_little: bool) {
+fn put(out: &mut Buffer<'_>, bytes: &[u8], is_little: bool) -> Result<()> {
     match is_little {
-        true => out.extend_from_slice(bytes),
-        false => out.extend(bytes.iter().rev()),
+        true => out.extend(bytes),
+        false => bytes.iter().rev().try_for_each(|byte| out.push(*byte)),
     }
 }
 
-fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
+fn unpack(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
     let (text, data) = (string(lua, &args, 0)?, string(lua, &args, 1)?);
     let begin = if is_given(&args, 2) { integer(number(lua, &args, 2)?) } else { 1 };
     // The original takes an offset below 0 for one far behind the end.
     let Some(mut at) = (begin as usize).checked_sub(1) else {
         return Err(bad_argument(lua, 3, "offset must be 1 or greater"));
     };
-    let mut format = Format::new(lua, &text);
+    let mut format = Format::new(lua, watch, &text);
     (format.total, format.room) = (at, data.len());
     let mut values: Vec<Value> = Vec::new();
     let too_short = || too_short(lua);
@@ -235,30 +250,32 @@ fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
         match item {
             Item::Integer { bytes, is_signed } => {
                 let number = read(&ordered(&rest[..bytes]), is_signed);
-                values.push(Value::Number(number));
+                push_result(lua, &mut values, Value::Number(number))?;
             }
             Item::Float => {
                 let found = ordered(&rest[..4]).try_into().map(f32::from_le_bytes);
-                values.push(Value::Number(f64::from(found.unwrap_or_default())));
+                push_result(lua, &mut values, Value::Number(f64::from(found.unwrap_or_default())))?;
             }
             Item::Double => {
                 let found = ordered(&rest[..8]).try_into().map(f64::from_le_bytes);
-                values.push(Value::Number(found.unwrap_or_default()));
+                push_result(lua, &mut values, Value::Number(found.unwrap_or_default()))?;
             }
             Item::Fixed(0) => {
                 let length = match values.pop() {
-                    Some(Value::Number(length)) => length as usize,
+                    Some(Value::Number(length)) => integer(length) as usize,
                     _ => return Err(fail(lua, "format 'c0' needs a previous size")),
                 };
                 let text = rest.get(..length).ok_or_else(too_short)?;
-                values.push(Value::String(lua.create_string(text)?));
+                push_result(lua, &mut values, Value::String(lua.create_string(text)?))?;
                 used = length;
             }
-            Item::Fixed(_) => values.push(Value::String(lua.create_string(&rest[..bytes])?)),
+            Item::Fixed(_) => {
+                push_result(lua, &mut values, Value::String(lua.create_string(&rest[..bytes])?))?
+            }
             Item::Ended => {
                 let length = rest.iter().position(|byte| *byte == 0);
                 let length = length.ok_or_else(|| fail(lua, "unfinished string in data"))?;
-                values.push(Value::String(lua.create_string(&rest[..length])?));
+                push_result(lua, &mut values, Value::String(lua.create_string(&rest[..length])?))?;
                 used = length + 1;
             }
             Item::Padding => {}
@@ -266,7 +283,7 @@ fn unpack(lua: &Lua, args: MultiValue) -> Result<MultiValue> {
         at += used;
         format.total = at;
     }
-    values.push(Value::Number(at.wrapping_add(1).cast_signed() as f64));
+    push_result(lua, &mut values, Value::Number(at.wrapping_add(1).cast_signed() as f64))?;
     Ok(MultiValue::from_vec(values))
 }
 
@@ -281,9 +298,9 @@ fn read(bytes: &[u8], is_signed: bool) -> f64 {
     ((number << unused).cast_signed() >> unused) as f64
 }
 
-fn size(lua: &Lua, args: MultiValue) -> Result<usize> {
+fn size(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<usize> {
     let text = string(lua, &args, 0)?;
-    let mut format = Format::new(lua, &text);
+    let mut format = Format::new(lua, watch, &text);
     format.is_lenient = true;
     while let Some((item, bytes, padding)) = format.next()? {
         let name = match item {

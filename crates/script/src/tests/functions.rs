@@ -5,7 +5,7 @@ use kontiki_kv::command::parse;
 use super::*;
 
 /// Carries out requests in one interpreter, all as parts of one write.
-fn carry_out(requests: &[&[&str]]) -> Vec<Reply> {
+pub(super) fn carry_out(requests: &[&[&str]]) -> Vec<Reply> {
     let own: Vec<Vec<Bytes>> = requests
         .iter()
         .map(|words| words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect())
@@ -23,7 +23,7 @@ fn carry_out(requests: &[&[&str]]) -> Vec<Reply> {
     std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run).unwrap().join().unwrap()
 }
 
-fn text(reply: &Reply) -> String {
+pub(super) fn text(reply: &Reply) -> String {
     match reply {
         Reply::Bulk(text) | Reply::Error(text) => String::from_utf8_lossy(text).into_owned(),
         other => format!("{other:?}"),

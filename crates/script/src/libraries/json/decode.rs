@@ -4,13 +4,18 @@ use mlua::{Lua, Result, Value};
 
 use super::{DEPTH_MAX, Invalid, Settings};
 use crate::failure::fail;
+use crate::memory::Charge;
+use crate::watch::Watch;
 
 /// The value of a JSON text.
-pub(super) fn decode(lua: &Lua, text: &[u8], settings: Settings) -> Result<Value> {
+pub(super) fn decode(lua: &Lua, watch: &Watch, text: &[u8], settings: Settings) -> Result<Value> {
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         return Err(fail(lua, "JSON parser does not support UTF-16 or UTF-32"));
     }
-    let mut parser = Parser { lua, text, at: 0, settings, depth: 0 };
+    // The unescaped strings that exist at one time are at most as long as the text.
+    let mut strings = Charge::new(lua, watch);
+    strings.add(text.len())?;
+    let mut parser = Parser { lua, watch, text, at: 0, settings, depth: 0 };
     let first = parser.next();
     let value = parser.value(first)?;
     match parser.next() {
@@ -62,6 +67,7 @@ struct Found {
 
 struct Parser<'a> {
     lua: &'a Lua,
+    watch: &'a Watch,
     text: &'a [u8],
     at: usize,
     settings: Settings,
@@ -75,6 +81,7 @@ impl Parser<'_> {
     }
 
     fn value(&mut self, found: Found) -> Result<Value> {
+        self.watch.spend(1)?;
         Ok(match found.token {
             Token::Text(text) => Value::String(self.lua.create_string(text)?),
             Token::Number(number) => Value::Number(number),

@@ -1,34 +1,43 @@
 //! From values to JSON.
 
-use mlua::{Lua, Result, Table, Value};
+use mlua::{Lua, LuaString, Result, Table, Value};
 
 use super::{DEPTH_MAX, Invalid, Settings};
 use crate::failure::{fail, type_name};
+use crate::memory::Buffer;
 use crate::numbers;
+use crate::watch::Watch;
 
 /// The JSON text of a value.
-pub(super) fn encode(lua: &Lua, value: &Value, settings: Settings) -> Result<Vec<u8>> {
-    let mut encoder = Encoder { lua, settings, out: Vec::new() };
+pub(super) fn encode(
+    lua: &Lua,
+    watch: &Watch,
+    value: &Value,
+    settings: Settings,
+) -> Result<LuaString> {
+    let mut encoder = Encoder { lua, watch, settings, out: Buffer::new(lua, watch) };
     encoder.value(value, 0)?;
-    Ok(encoder.out)
+    encoder.out.finish()
 }
 
 struct Encoder<'a> {
     lua: &'a Lua,
+    watch: &'a Watch,
     settings: Settings,
-    out: Vec<u8>,
+    out: Buffer<'a>,
 }
 
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: i32) -> Result<()> {
+        self.watch.spend(1)?;
         match value {
-            Value::String(text) => self.string(&text.as_bytes()),
+            Value::String(text) => self.string(&text.as_bytes())?,
             Value::Integer(number) => self.number(*number as f64)?,
             Value::Number(number) => self.number(*number)?,
-            Value::Boolean(true) => self.out.extend_from_slice(b"true"),
-            Value::Boolean(false) => self.out.extend_from_slice(b"false"),
-            Value::Nil => self.out.extend_from_slice(b"null"),
-            null if *null == Value::NULL => self.out.extend_from_slice(b"null"),
+            Value::Boolean(true) => self.out.extend(b"true")?,
+            Value::Boolean(false) => self.out.extend(b"false")?,
+            Value::Nil => self.out.extend(b"null")?,
+            null if *null == Value::NULL => self.out.extend(b"null")?,
             Value::Table(table) => {
                 let depth = depth + 1;
                 if depth > self.settings.encode_depth.min(DEPTH_MAX) {
@@ -63,7 +72,7 @@ impl Encoder<'_> {
                 None => is_array = false,
             }
             items += 1;
-            Ok(())
+            self.watch.spend(1)
         })?;
         if !is_array {
             return Ok(None);
@@ -80,39 +89,37 @@ impl Encoder<'_> {
     }
 
     fn array(&mut self, table: &Table, length: usize, depth: i32) -> Result<()> {
-        self.out.push(b'[');
+        self.out.push(b'[')?;
         for at in 1..=length {
             if at > 1 {
-                self.out.push(b',');
+                self.out.push(b',')?;
             }
             self.value(&table.raw_get(at)?, depth)?;
         }
-        self.out.push(b']');
-        Ok(())
+        self.out.push(b']')
     }
 
     fn object(&mut self, table: &Table, depth: i32) -> Result<()> {
-        self.out.push(b'{');
+        self.out.push(b'{')?;
         let mut is_first = true;
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
             if !std::mem::take(&mut is_first) {
-                self.out.push(b',');
+                self.out.push(b',')?;
             }
             match &key {
-                Value::String(text) => self.string(&text.as_bytes()),
+                Value::String(text) => self.string(&text.as_bytes())?,
                 Value::Integer(_) | Value::Number(_) => {
-                    self.out.push(b'"');
+                    self.out.push(b'"')?;
                     self.value(&key, depth)?;
-                    self.out.push(b'"');
+                    self.out.push(b'"')?;
                 }
                 other => return Err(self.refuse(other, "table key must be a number or string")),
             }
-            self.out.push(b':');
+            self.out.push(b':')?;
             self.value(&value, depth)?;
         }
-        self.out.push(b'}');
-        Ok(())
+        self.out.push(b'}')
     }
 
     fn number(&mut self, number: f64) -> Result<()> {
@@ -122,37 +129,39 @@ impl Encoder<'_> {
                     return Err(self.refuse(&Value::Number(number), "must not be NaN or Inf"));
                 }
                 Invalid::Null => {
-                    self.out.extend_from_slice(b"null");
+                    self.out.extend(b"null")?;
                     return Ok(());
                 }
                 Invalid::Written if number.is_nan() => {
-                    self.out.extend_from_slice(b"nan");
+                    self.out.extend(b"nan")?;
                     return Ok(());
                 }
                 Invalid::Written => {}
             }
         }
         let text = numbers::format(number, self.settings.digits as usize);
-        self.out.extend_from_slice(text.as_bytes());
-        Ok(())
+        self.out.extend(text.as_bytes())
     }
 
-    fn string(&mut self, text: &[u8]) {
-        self.out.push(b'"');
-        for &byte in text {
+    fn string(&mut self, text: &[u8]) -> Result<()> {
+        self.out.push(b'"')?;
+        for (at, &byte) in text.iter().enumerate() {
+            if at % 4096 == 4095 {
+                self.watch.spend(4096)?;
+            }
             match byte {
-                b'"' => self.out.extend_from_slice(b"\\\""),
-                b'\\' => self.out.extend_from_slice(b"\\\\"),
-                b'/' => self.out.extend_from_slice(b"\\/"),
-                8 => self.out.extend_from_slice(b"\\b"),
-                b'\t' => self.out.extend_from_slice(b"\\t"),
-                b'\n' => self.out.extend_from_slice(b"\\n"),
-                12 => self.out.extend_from_slice(b"\\f"),
-                b'\r' => self.out.extend_from_slice(b"\\r"),
-                0..32 | 127 => self.out.extend_from_slice(format!("\\u{byte:04x}").as_bytes()),
-                _ => self.out.push(byte),
+                b'"' => self.out.extend(b"\\\"")?,
+                b'\\' => self.out.extend(b"\\\\")?,
+                b'/' => self.out.extend(b"\\/")?,
+                8 => self.out.extend(b"\\b")?,
+                b'\t' => self.out.extend(b"\\t")?,
+                b'\n' => self.out.extend(b"\\n")?,
+                12 => self.out.extend(b"\\f")?,
+                b'\r' => self.out.extend(b"\\r")?,
+                0..32 | 127 => self.out.extend(format!("\\u{byte:04x}").as_bytes())?,
+                _ => self.out.push(byte)?,
             }
         }
-        self.out.push(b'"');
+        self.out.push(b'"')
     }
 }

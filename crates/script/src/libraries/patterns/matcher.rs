@@ -4,14 +4,12 @@ use mlua::{Lua, Result};
 
 use crate::Watch;
 use crate::failure::fail;
+use crate::vm::BYTES_PER_FUEL;
 
 const CAPTURES_MAX: usize = 32;
 
 /// Parts of a pattern that are open at once at the most, as in Lua 5.4.
 const DEPTH_MAX: usize = 200;
-
-/// Steps between two looks at whether the script has to stop.
-const STEPS_BETWEEN_LOOKS: u32 = 10_000;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Capture {
@@ -26,10 +24,9 @@ pub(super) struct Matcher<'a> {
     pub(super) lua: &'a Lua,
     pub(super) text: &'a [u8],
     pattern: &'a [u8],
-    watch: &'a Watch,
+    pub(super) watch: &'a Watch,
     captures: Vec<Capture>,
     depth: usize,
-    steps: u32,
 }
 
 /// Where a match ends, if there is one.
@@ -37,7 +34,7 @@ type End = Result<Option<usize>>;
 
 impl<'a> Matcher<'a> {
     pub(super) fn new(lua: &'a Lua, text: &'a [u8], pattern: &'a [u8], watch: &'a Watch) -> Self {
-        Self { lua, text, pattern, watch, captures: Vec::new(), depth: 0, steps: 0 }
+        Self { lua, text, pattern, watch, captures: Vec::new(), depth: 0 }
     }
 
     pub(super) fn count(&self) -> usize {
@@ -68,11 +65,7 @@ impl<'a> Matcher<'a> {
 
     fn parts(&mut self, mut at: usize, mut part: usize) -> End {
         loop {
-            self.steps += 1;
-            if self.steps >= STEPS_BETWEEN_LOOKS {
-                self.steps = 0;
-                self.watch.check()?;
-            }
+            self.watch.spend(1)?;
             let Some(&byte) = self.pattern.get(part) else { return Ok(Some(at)) };
             match (byte, self.pattern.get(part + 1)) {
                 (b'(', Some(b')')) => return self.open(Capture::Place(at), at, part + 2),
@@ -144,6 +137,7 @@ impl<'a> Matcher<'a> {
                         at += 1;
                     }
                     if self.pattern.get(at).ok_or_else(missing)? == &b']' {
+                        self.watch.spend(at - part)?;
                         return Ok(at + 1);
                     }
                 }
@@ -166,6 +160,7 @@ impl<'a> Matcher<'a> {
     fn most(&mut self, at: usize, part: usize, end: usize) -> End {
         let mut count = 0;
         while self.fits(at + count, part, end) {
+            self.watch.spend(end - part)?;
             count += 1;
         }
         for count in (0..=count).rev() {
@@ -184,6 +179,7 @@ impl<'a> Matcher<'a> {
             if !self.fits(at, part, end) {
                 return Ok(None);
             }
+            self.watch.spend(end - part)?;
             at += 1;
         }
     }
@@ -225,6 +221,7 @@ impl<'a> Matcher<'a> {
         }
         let mut depth = 1;
         for (place, &byte) in self.text.iter().enumerate().skip(at + 1) {
+            self.watch.spend(1)?;
             if byte == close {
                 depth -= 1;
                 if depth == 0 {
@@ -243,6 +240,7 @@ impl<'a> Matcher<'a> {
         match number.and_then(|number| self.found(number)) {
             Some(Capture::Text(from, end)) => {
                 let wanted = &self.text[from..end];
+                self.watch.spend(wanted.len() / BYTES_PER_FUEL)?;
                 Ok(self.text[at..].starts_with(wanted).then_some(at + wanted.len()))
             }
             Some(Capture::Place(_)) => Ok(None),

@@ -1,0 +1,98 @@
+//! Accounting for the memory that Rust allocates on behalf of a script.
+
+use mlua::{Lua, LuaString, Result};
+
+use crate::vm::BYTES_PER_FUEL;
+use crate::watch::Watch;
+
+/// How many times the bytes count that leave the interpreter: commands, messages and the reply. Each
+/// is copied once more when it is encoded, into a buffer that grows by doubling.
+pub(crate) const OUTPUT_WEIGHT: usize = 3;
+
+/// Bytes that count against the script's memory limit until this is dropped.
+pub(crate) struct Charge<'a> {
+    lua: &'a Lua,
+    watch: &'a Watch,
+    bytes: usize,
+}
+
+impl<'a> Charge<'a> {
+    pub(crate) fn new(lua: &'a Lua, watch: &'a Watch) -> Self {
+        Self { lua, watch, bytes: 0 }
+    }
+
+    /// Charges for memory that is about to be allocated, and for the time to fill it.
+    ///
+    /// # Errors
+    /// The script has been stopped, by this charge or before.
+    pub(crate) fn add(&mut self, bytes: usize) -> Result<()> {
+        self.watch.spend(1 + bytes / BYTES_PER_FUEL)?;
+        self.watch.charge(self.lua, bytes)?;
+        self.bytes += bytes;
+        Ok(())
+    }
+
+    /// Charges for bytes that are about to be copied out of the interpreter.
+    pub(crate) fn add_output(&mut self, bytes: usize) -> Result<()> {
+        self.add(bytes.saturating_mul(OUTPUT_WEIGHT))
+    }
+
+    /// Keeps the charge until the batch ends, for memory that outlives the call.
+    pub(crate) fn retain(mut self) {
+        self.bytes = 0;
+    }
+}
+
+impl Drop for Charge<'_> {
+    fn drop(&mut self) {
+        self.watch.release(self.bytes);
+    }
+}
+
+/// A byte buffer whose capacity counts against the script's memory limit.
+pub(crate) struct Buffer<'a> {
+    bytes: Vec<u8>,
+    charge: Charge<'a>,
+}
+
+impl<'a> Buffer<'a> {
+    pub(crate) fn new(lua: &'a Lua, watch: &'a Watch) -> Self {
+        Self { bytes: Vec::new(), charge: Charge::new(lua, watch) }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(crate) fn push(&mut self, byte: u8) -> Result<()> {
+        self.reserve(1).map(|()| self.bytes.push(byte))
+    }
+
+    pub(crate) fn extend(&mut self, bytes: &[u8]) -> Result<()> {
+        self.reserve(bytes.len()).map(|()| self.bytes.extend_from_slice(bytes))
+    }
+
+    /// Appends `count` zero bytes.
+    pub(crate) fn pad(&mut self, count: usize) -> Result<()> {
+        self.reserve(count).map(|()| self.bytes.resize(self.bytes.len() + count, 0))
+    }
+
+    /// Copies the contents into a Lua string.
+    pub(crate) fn finish(self) -> Result<LuaString> {
+        self.charge.lua.create_string(&self.bytes)
+    }
+
+    #[inline]
+    fn reserve(&mut self, more: usize) -> Result<()> {
+        if more <= self.bytes.capacity() - self.bytes.len() { Ok(()) } else { self.grow(more) }
+    }
+
+    #[cold]
+    fn grow(&mut self, more: usize) -> Result<()> {
+        let (length, capacity) = (self.bytes.len(), self.bytes.capacity());
+        let wanted = length.saturating_add(more).max(capacity + capacity / 2).max(256);
+        self.charge.add(wanted - capacity)?;
+        self.bytes.reserve_exact(wanted - length);
+        Ok(())
+    }
+}

@@ -1,0 +1,201 @@
+//! What scripts cannot reach: each other, bytecode, and the known flaws of Lua.
+
+use std::sync::mpsc;
+
+use super::functions::{carry_out, text};
+use super::*;
+
+/// Defines `walk(visit)`, which visits every table that a script can reach, except its arguments.
+const WALK: &str = "
+    local function walk(visit)
+      local seen = {[KEYS] = true, [ARGV] = true}
+      local function enter(value)
+        if type(value) == 'table' then
+          if seen[value] then return end
+          seen[value] = true
+          for _, field in pairs(value) do enter(field) end
+          visit(value)
+        end
+        if getmetatable(value) then enter(getmetatable(value)) end
+      end
+      enter(_G)
+    end ";
+
+#[test]
+fn every_shared_table_refuses_every_kind_of_write() {
+    let script = "
+        local tables = 0
+        walk(function(t)
+          tables = tables + 1
+          for _, write in ipairs {
+            function() t.leak = 1 end,
+            function() t[next(t)] = nil end,
+            function() rawset(t, 'leak', 1) end,
+            function() table.insert(t, 1) end,
+            function() table.insert(t, 1, 1) end,
+            function() setmetatable(t, {}) end,
+            function() setmetatable({}, {__newindex = t}).leak = 1 end,
+          } do
+            local ok, problem = pcall(write)
+            assert(not ok and problem:find('readonly table'), problem)
+          end
+        end)
+        return tables";
+    // `_G`, nine libraries, and the metatables of `_G` and of strings.
+    assert_eq!(run((), &[&format!("{WALK}{script}")]), ["Integer(12)"]);
+
+    let library = format!(
+        "#!lua name=a\nredis.register_function('f', function(KEYS, ARGV) {WALK}{script} end)"
+    );
+    let replies = carry_out(&[&["FUNCTION", "LOAD", &library], &["FCALL", "f", "0"]]);
+    assert_eq!(text(&replies[1]), "Integer(12)");
+}
+
+#[test]
+fn nothing_is_left_for_the_next_script() {
+    let look = "
+        local function try(...) return select(2, pcall(...)) end
+        return cjson.encode {
+          #_G, #string, #ARGV, KEYS.leak or false, try(function() return leak end), 1 / 3,
+          try(cjson.encode, {{{1}}}), try(cjson.decode, '[[[1]]]'), try(cjson.encode, 1 / 0),
+          try(cjson.encode, {[100] = 1}), tostring(try(cjson.decode, 'nan')),
+          cjson.encode_keep_buffer(), redis.call('get', 'k'), math.random(1e9),
+        }";
+    let expected = run((), &["return 1", look]).remove(1);
+    assert!(expected.starts_with("[0,0,0,false,"), "{expected}");
+    for attempt in [
+        "leak = 1",
+        "table.insert(_G, 1)",
+        "table.insert(string, 1)",
+        "KEYS.leak = 1 ARGV[1] = 'x'",
+        "loadstring('leak = 1')()",
+        "coroutine.wrap(function() leak = 1 end)()",
+        "cjson.encode_number_precision(2)",
+        "cjson.encode_max_depth(1) cjson.decode_max_depth(1) error('fails')",
+        "cjson.encode_invalid_numbers('null') cjson.decode_invalid_numbers(false)",
+        "cjson.encode_sparse_array(true) cjson.encode_keep_buffer(false)",
+        "redis.setresp(3)",
+        "math.randomseed(7)",
+        "math.random()",
+    ] {
+        assert_eq!(run((), &[attempt, look])[1], expected, "{attempt}");
+    }
+}
+
+#[test]
+fn the_collector_cannot_be_switched_off() {
+    let garbage = "
+        for i = 1, 2000 do local _ = string.rep('x', 10000 + i) end
+        return tostring(collectgarbage('count') < 4000)";
+    for setting in ["'stop'", "'setpause', 1e6", "'setstepmul', 1"] {
+        assert_eq!(run((), &[&format!("collectgarbage({setting})"), garbage])[1], "true");
+    }
+}
+
+#[test]
+fn each_script_gets_other_random_numbers() {
+    let found = run((), &["return math.random(1e9)"; 2]);
+    assert_ne!(found[0], found[1]);
+}
+
+#[test]
+fn environments_finalizers_and_the_system_are_out_of_reach() {
+    for name in "getfenv setfenv newproxy debug io os package require dofile loadfile".split(' ') {
+        let found = run((), &[&format!("return {name}")]);
+        assert!(found[0].contains("nonexistent global variable"), "{name}: {}", found[0]);
+    }
+}
+
+#[test]
+fn bytecode_is_never_loaded() {
+    let mut engine = Engine::new(1, ()).unwrap();
+    let state = State(Machine::open(MemStore::new()).unwrap());
+    let mut rehearsal = Rehearsal::new(&state, &mut engine, LogTime(1));
+    let mut send = |words: &[&[u8]]| {
+        let words: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        rehearsal.carry_out(&parse(&words, 0).unwrap())
+    };
+    let Reply::Bulk(code) = send(&[b"EVAL", b"return string.dump(function() end)", b"0"]) else {
+        panic!("no bytecode");
+    };
+    let library = [b"#!lua name=a\n", &code[..]].concat();
+    let loadstring = b"assert(loadstring(ARGV[1]))";
+    let load = b"assert(load(function() return table.remove(ARGV) end))";
+    for reply in [
+        send(&[b"EVAL", &code, b"0"]),
+        send(&[b"EVAL", &[b"#!lua\n", &code[..]].concat(), b"0"]),
+        send(&[b"SCRIPT", b"LOAD", &code]),
+        send(&[b"FUNCTION", b"LOAD", &library]),
+        send(&[b"EVAL", loadstring, b"0", &code]),
+        send(&[b"EVAL", load, b"0", &code]),
+    ] {
+        assert!(text(&reply).contains("unexpected symbol near 'char(27)'"), "{reply:?}");
+    }
+}
+
+#[test]
+fn extreme_arguments_give_errors_or_results() {
+    for (script, expected) in [
+        ("return {unpack({1, 2, 3}, -2^31, 2^31 - 1)}", "too many results to unpack"),
+        ("return {unpack({1, 2, 3}, 0, 2^31 - 1)}", "too many results to unpack"),
+        ("return {unpack({1, 2, 3}, -2, 2^31 - 1)}", "too many results to unpack"),
+        ("return select('#', unpack({}, 2^31 - 2, 2^31 - 1))", "Integer(2)"),
+        ("return select('#', unpack({}, -2^31, -2^31 + 1))", "Integer(2)"),
+        ("return bit.tohex(65535, -2^31)", "0000FFFF"),
+        ("return struct.pack('c99999999999', 'x')", "integral size overflow"),
+        ("return struct.unpack('bc0', '\\255')", "data string too short"),
+        ("return cmsgpack.unpack('\\219\\255\\255\\255\\255')", "Missing bytes in input"),
+        ("return cmsgpack.unpack('\\221\\255\\255\\255\\255')", "Missing bytes in input"),
+        ("return string.rep('', 2^31 - 1) .. 'done'", "done"),
+        ("local s = ('='):rep(1e5) return loadstring('return [' .. s .. '[x]' .. s .. ']')()", "x"),
+        // More values than `mlua` has references in an unpatched Lua.
+        (
+            "local t = {} for i = 1, 7990 do t[i] = 'k' .. i end return redis.call('del', unpack(t))",
+            "Integer(0)",
+        ),
+        ("error('\\255')", "user_script:1: \u{fffd}"),
+    ] {
+        let found = run((), &[script]);
+        assert!(found[0].contains(expected), "{script}: {}", found[0]);
+    }
+}
+
+#[test]
+fn a_script_takes_more_arguments_than_a_lua_call() {
+    let mut request = vec!["EVAL", "return #ARGV", "0"];
+    request.resize(20_003, "argument");
+    assert_eq!(carry_out(&[&request]), [Reply::Integer(20_000)]);
+}
+
+#[test]
+fn a_chunk_keeps_its_name_when_its_reader_collects_garbage() {
+    // The name ends at the zero byte, so only the parser refers to it. Were it freed, the other
+    // strings of its size would take its memory.
+    let script = "
+        local pieces, others = {' ', 'error(\"x\")'}, {}
+        local chunk = load(function()
+          collectgarbage()
+          for i = 1, 100 do others[i] = 'other' .. 1000 + i end
+          return table.remove(pieces, 1)
+        end, '=the name\\0 and more')
+        return select(2, pcall(chunk))";
+    assert_eq!(run((), &[script]), ["the name:1: x"]);
+}
+
+#[test]
+fn a_log_message_is_one_bounded_line() {
+    struct Log(mpsc::Sender<String>);
+
+    impl Control for Log {
+        fn log(&mut self, _: u8, text: String) {
+            self.0.send(text).unwrap();
+        }
+    }
+
+    let (sender, lines) = mpsc::channel();
+    let script = "redis.log(3, 'a\\r\\nWARN b\\27[0m', 1, {}, '\\255')
+                  redis.log(3, ('x'):rep(1e6), 'y')";
+    run(Log(sender), &[script]);
+    let expected = ["a\\r\\nWARN b\\u{1b}[0m 1 \u{fffd}".to_owned(), "x".repeat(1024)];
+    assert_eq!(lines.iter().collect::<Vec<_>>(), expected);
+}

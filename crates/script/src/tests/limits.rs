@@ -1,0 +1,248 @@
+//! The time and memory limits. Time is counted in calls of [`Control::look`], never by the clock.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use super::*;
+
+/// A memory limit of 8 MiB.
+struct Small;
+
+const OUT_OF_MEMORY: &str = "ERR not enough memory: a script may use at most 8388608 bytes";
+
+impl Control for Small {
+    fn memory_max(&self) -> usize {
+        8 << 20
+    }
+}
+
+/// Stops a script some looks after it has called `redis.log`, which ends its preparation.
+#[derive(Default)]
+struct AfterLog(Option<u32>);
+
+impl Control for AfterLog {
+    fn log(&mut self, _: u8, _: String) {
+        self.0 = Some(20);
+    }
+
+    fn look(&mut self) -> Option<Stop> {
+        let left = self.0.as_mut()?;
+        *left = left.saturating_sub(1);
+        (*left == 0).then(|| Stop::With(Bytes::from_static(b"ERR enough")))
+    }
+}
+
+/// Counts looks.
+struct Count(Arc<AtomicUsize>);
+
+impl Control for Count {
+    fn look(&mut self) -> Option<Stop> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        None
+    }
+}
+
+/// Defines `s`, a string of 64 KiB; `many`, which has it 2,000 times; and `dag`, 31 small tables with
+/// 4^30 paths through them.
+const AMPLIFIERS: &str = "
+    local s, many, dag = string.rep('x', 2^16), {}, {}
+    for i = 1, 2000 do many[i] = s end
+    for i = 1, 30 do dag = {dag, dag, dag, dag} end ";
+
+#[test]
+fn whatever_a_script_builds_counts_against_its_memory() {
+    for greedy in [
+        "return string.rep('x', 2^31 - 1)",
+        "while true do s = s .. s end",
+        "local t = {} for i = 1, 1e9 do t[i] = {} end",
+        "local t = {} while true do t[#t + 1] = s .. #t end",
+        "while true do pcall(string.rep, 'x', 1e9) end",
+        "local t = {} while true do t[#t + 1] = coroutine.create(function() end) end",
+        "local t = {} while true do t[#t + 1] = s:gmatch('x') end",
+        "return #table.concat(many)",
+        "return #string.format(string.rep('%s', 2000), unpack(many))",
+        "return many",
+        "return dag",
+        "return {map = many}",
+        "for i = 1, 2000 do many[i] = {err = s} end return many",
+        "return redis.call('exists', unpack(many))",
+        "return redis.pcall('exists', unpack(many))",
+        "return redis.acl_check_cmd('exists', unpack(many))",
+        "for i = 1, 2000 do redis.call('publish', 'c', s) end",
+        "for i = 1, 2000 do redis.call('set', 'k', s) end",
+        "while true do redis.log(0, s) end",
+        "return #cmsgpack.pack(many)",
+        "return #cmsgpack.pack(unpack(many))",
+        "return #cmsgpack.unpack('\\221\\0\\16\\0\\0' .. string.rep('\\144', 2^20))",
+        "local t = {s} for i = 1, 12 do t = {t, t} end return #cjson.encode(t)",
+        "return #cjson.decode('[' .. string.rep('[],', 2^19) .. '1]')",
+        "return #struct.pack(string.rep('s', 2000), unpack(many))",
+        "return #s:gsub('x', s)",
+        "return #s:gsub('x', {x = s})",
+        "return #s:gsub('x', function() return s end)",
+        "return #s:gsub('.+', string.rep('%0', 2000))",
+    ] {
+        let found = run(Small, &[&format!("{AMPLIFIERS}{greedy}"), "return 'goes on'"]);
+        assert!(found[0].starts_with(OUT_OF_MEMORY), "{greedy}: {:.200}", found[0]);
+        assert_eq!(found[1], "goes on", "{greedy}");
+    }
+}
+
+#[test]
+fn garbage_does_not_count() {
+    for wasteful in [
+        // Large garbage beside many small live objects, which make a collection slow.
+        "local live = {} for i = 1, 40000 do live[i] = {} end
+         for i = 1, 500 do local _ = s .. i end",
+        "for i = 1, 500 do redis.call('exists', s) end",
+        "for i = 1, 500 do redis.call('setnx', 'k', s) end",
+        "for i = 1, 500 do cmsgpack.pack(s, i) end",
+    ] {
+        let found = run(Small, &[&format!("{AMPLIFIERS}{wasteful} return 'fits'")]);
+        assert_eq!(found, ["fits"], "{wasteful}");
+    }
+}
+
+#[test]
+fn cached_scripts_do_not_use_up_the_memory() {
+    let scripts: Vec<String> =
+        (0..100).map(|number| format!("return #'{number:03}{}'", "x".repeat(200_000))).collect();
+    let found = run(Small, &scripts.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(found, ["Integer(200003)"; 100]);
+}
+
+#[test]
+fn the_scripts_of_a_transaction_share_the_limit_and_fail_together() {
+    let state = State(Machine::open(MemStore::new()).unwrap());
+    let mut engine = Engine::new(1, Small).unwrap();
+    for (script, count, fits) in [
+        ("return string.rep('x', 2^16)", 200, false),
+        ("error(string.rep('x', 2^16))", 200, false),
+        ("return string.rep('x', 2^16)", 20, true),
+    ] {
+        let mut commands = vec![parse(&["SET", "k", "v"].map(Bytes::from), 0).unwrap()];
+        commands.resize(count, eval(script).into());
+        let write = ExecScripts { watched: Vec::new(), commands }.into();
+        let run = engine.batch(|engine| {
+            let mut rehearsal = Rehearsal::new(&state, engine, LogTime(1));
+            rehearsal.rehearse(&request(), &write, usize::MAX).unwrap();
+            rehearsal.finish().unwrap().runs.remove(0)
+        });
+        let failed = functions::text(&run.reply).starts_with(OUT_OF_MEMORY);
+        assert_eq!((failed, run.commands.is_empty()), (!fits, !fits), "{script}");
+    }
+}
+
+#[test]
+fn a_library_cannot_multiply_its_descriptions() {
+    let code = "#!lua name=a
+        local s = ('x'):rep(2^16)
+        for i = 1, 200 do
+          redis.register_function{function_name = 'f' .. i, callback = function() end, description = s}
+        end";
+    let state = State(Machine::open(MemStore::new()).unwrap());
+    let mut engine = Engine::new(1, Small).unwrap();
+    let load = parse(&["FUNCTION", "LOAD", code].map(Bytes::from), 0).unwrap();
+    let reply = Rehearsal::new(&state, &mut engine, LogTime(1)).carry_out(&load);
+    assert_eq!(functions::text(&reply), OUT_OF_MEMORY);
+}
+
+/// Each of these would finish within a few thousand instructions if only instructions counted.
+#[test]
+fn one_long_call_or_instruction_can_be_stopped() {
+    let prelude = "
+        local numbers, sparse, sink = {}, {}
+        for i = 1, 50000 do numbers[i], sparse[i] = i * 7919 % 50021, i end
+        for i = 1, 50000 do sparse[i] = nil end
+        local long, digits = string.rep('a', 2^18), string.rep('1', 2^18)
+        local greater = long .. 'b'
+        redis.log(0, 'ready') ";
+    for long in [
+        "table.sort(numbers)",
+        "table.sort(numbers, rawequal)",
+        "table.insert({}, -2^31, 1)",
+        "table.remove(numbers, 1)",
+        "table.concat(numbers)",
+        "table.maxn(numbers)",
+        "table.foreach(numbers, coroutine.running)",
+        "table.foreachi(numbers, coroutine.running)",
+        "for i = 1, 50 do next(sparse) end",
+        "for i = 1, 50 do sink = long < greater end",
+        "for i = 1, 50 do sink = long .. i end",
+        "for i = 1, 50 do sink = digits + 1 end",
+        "for i = 1, 50 do unpack(numbers, 1, 7000) end",
+        "for i = 1, 50 do collectgarbage() end",
+        "for i = 1, 50 do redis.sha1hex(long) end",
+        "for i = 1, 50 do long:find('b', 1, true) end",
+        "for i = 1, 50 do long:upper() end",
+        "long:find('%bab')",
+        "long:find('[' .. digits .. 'a]*b')",
+        "long:gsub('', string.rep('%1', 1e4))",
+        "for _ in long:gmatch('a-b') do end",
+        "loadstring('return x' .. string.rep(' or x', 2000))",
+        "cjson.encode(dag)",
+        "cjson.encode(long)",
+        "cjson.decode('[' .. string.rep('1,', 30000) .. '1]')",
+        "cmsgpack.pack(dag)",
+        "struct.size(string.rep('b', 30000))",
+        "return dag",
+        // No single coroutine runs many instructions.
+        "local function f(n) if n > 0 then for i = 1, 9 do coroutine.wrap(f)(n - 1) end end end f(99)",
+    ] {
+        let script = format!("{AMPLIFIERS}{prelude}{long}");
+        let found = run(AfterLog::default(), &[&script]);
+        assert!(found[0].starts_with("ERR enough"), "{long}: {:.200}", found[0]);
+    }
+}
+
+#[test]
+fn colliding_keys_cost_fuel() {
+    // The halves of these numbers add up to the same hash.
+    let script = "
+        local keys, t = {}, {}
+        for i = 1, 1000 do keys[i] = struct.unpack('<d', struct.pack('<i4i4', -i, 2^30 + i)) end
+        redis.log(0, 'ready')
+        for i = 1, 1000 do t[keys[i]] = true end";
+    assert!(run(AfterLog::default(), &[script])[0].starts_with("ERR enough"));
+}
+
+#[test]
+fn compiling_can_be_put_off() {
+    let quadratic = format!("return x{}", " or x".repeat(20_000));
+    let library = format!("#!lua name=a\n{quadratic}");
+    for words in
+        [["EVAL", &quadratic, "0"], ["SCRIPT", "LOAD", &quadratic], ["FUNCTION", "LOAD", &library]]
+    {
+        let words = words.map(|word| Bytes::copy_from_slice(word.as_bytes()));
+        let Ok(Parsed::Write(write)) = parse(&words, 0) else { panic!("not a write") };
+        let mut engine = Engine::new(1, After(5, Stop::Later)).unwrap();
+        let state = State(Machine::open(MemStore::new()).unwrap());
+        let mut rehearsal = Rehearsal::new(&state, &mut engine, LogTime(1));
+        assert_eq!(rehearsal.rehearse(&request(), &write, usize::MAX), Err(Spoiled::Slow));
+    }
+}
+
+#[test]
+fn a_large_ordinary_script_compiles_without_being_put_off() {
+    let lines = (0..5000).map(|line| format!("if ARGV[{line}] then return 'line {line}' end\n"));
+    let script = Bytes::from(lines.collect::<String>());
+    assert_eq!(Engine::new(1, After(2, Stop::Later)).unwrap().check(&script), Ok(()));
+}
+
+#[test]
+fn similar_strings_cost_no_more_than_different_ones() {
+    // Every comparison with an interned string costs fuel.
+    let looks = |count: usize, before: usize, after: usize| {
+        let script = format!(
+            "local before, after, t = ('x'):rep({before}), ('x'):rep({after}), {{}}
+             for i = 1, {count} do t[before .. 100000 + i .. after] = i end"
+        );
+        let looks = Arc::new(AtomicUsize::new(0));
+        assert_eq!(run(Count(Arc::clone(&looks)), &[&script]), ["Nil"]);
+        looks.load(Ordering::Relaxed)
+    };
+    for (before, after) in [(7, 480), (250, 250), (300, 200), (500, 0), (20, 100)] {
+        let (few, many) = (looks(1000, before, after), looks(8000, before, after));
+        assert!(many < 12 * few, "{before}, {after}: {few} looks, then {many}");
+    }
+}
