@@ -8,6 +8,7 @@ use super::declare::{LARGE, ReadCommand, WriteCommand, command};
 use super::entry::{Category, Entry, Flag, Group, KeySpec};
 use super::keys::put_anew;
 use super::{MAX_VALUE_BYTES, Parsed, Read, error};
+use crate::rdb::Decoded;
 use crate::{Access, AccessMut, EventClass, Kind, Record, Reply, Value, rdb};
 
 pub(super) const COMMANDS: &[&Entry] = &[&DUMP, &RESTORE];
@@ -51,9 +52,9 @@ const RESTORE: Entry = Entry::new("restore", -4, Group::Generic, "2.6.0")
     .runs::<Restore>(restore)
     .doc(
         "O(N) in the length of the value",
-        "Gives a key a value that DUMP has answered, here or at Redis 5 to 7.2.",
+        "Gives a key a value that DUMP has answered, here, at Redis up to 8.8, or at Valkey.",
     )
-    .differs("`IDLETIME` and `FREQ` are checked and have no effect.");
+    .differs("`IDLETIME` and `FREQ` are checked and have no effect. Module values, arrays and hashes with expiring fields are refused.");
 
 command! {
     /// RESTORE. The log has the value as it is stored here, so no replica reads the format of others.
@@ -118,8 +119,14 @@ fn bounded(argument: &Bytes, max: i64, refusal: &'static str) -> Result<i64, Rep
 /// The value in a payload.
 fn value(payload: &Bytes) -> Result<Value, Reply> {
     let mut reader = rdb::open(payload).ok_or_else(|| error::fixed(error::PAYLOAD))?;
-    let value = reader.byte().and_then(|of_type| reader.value(of_type));
-    let value = value.map_err(|_| error::fixed(error::BAD_DATA))?;
+    let value = match reader.payload() {
+        Ok(Decoded::Value(value)) => value,
+        Ok(Decoded::Unsupported(what)) => {
+            let reason = format!(": Kontiki cannot store {what}");
+            return Err(error::made(&[error::BAD_DATA.as_bytes(), reason.as_bytes()]));
+        }
+        Ok(Decoded::Empty) | Err(_) => return Err(error::fixed(error::BAD_DATA)),
+    };
     let bytes = match &value {
         Value::Held(collection) => collection.bytes(),
         Value::String(bytes) | Value::Form(_, bytes) => bytes.len(),

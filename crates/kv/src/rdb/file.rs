@@ -1,12 +1,14 @@
 //! Whole files: what stands between the values.
 //!
 //! ```text
-//! file := "REDIS" · version (4 digits) · item … · end (1 byte) · CRC-64 of all before (8 bytes, low ones first)
+//! file   := header · item … · end (1 byte) · CRC-64 of all before (8 bytes, low ones first; from version 5 on)
+//! header := "REDIS" · version (4 digits) | "VALKEY" · version (3 digits)
 //! ```
 
 use bytes::Bytes;
 
-use super::Reader;
+use super::unsupported::{skip_key_metadata, skip_module_data};
+use super::{Decoded, Reader, Unsupported, types};
 use crate::{BadBytes, Value};
 
 /// Bytes that a file begins with.
@@ -17,6 +19,8 @@ pub(super) const BUDGET: usize = 2 << 30;
 
 /// What an item begins with, unless that is the type of a value.
 mod codes {
+    pub(super) const VALKEY_SLOT_IMPORT: u8 = 0xf3;
+    pub(super) const SLOT_SIZES: u8 = 0xf4;
     pub(super) const LIBRARY: u8 = 0xf5;
     pub(super) const MODULE: u8 = 0xf7;
     pub(super) const IDLE: u8 = 0xf8;
@@ -27,8 +31,6 @@ mod codes {
     pub(super) const ENDS_AT_SECOND: u8 = 0xfd;
     pub(super) const DATABASE: u8 = 0xfe;
     pub(super) const END: u8 = 0xff;
-    /// The type of a value that a module has written.
-    pub(super) const OF_MODULE: u8 = 7;
 }
 
 /// A part of a file.
@@ -60,28 +62,82 @@ pub enum Item {
     End,
 }
 
-/// The version of the file that begins so; `None` if it is none of RDB.
-pub fn version(begin: &[u8; VERSION_BYTES]) -> Option<u32> {
-    std::str::from_utf8(begin.strip_prefix(b"REDIS")?).ok()?.parse().ok()
+/// An [`Item`], or a key whose value Kontiki cannot store.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Record {
+    /// Any other part of the file. Never [`Item::OfModule`].
+    Item(Item),
+    /// A key that has to be left out.
+    Unsupported {
+        /// The key.
+        key: Bytes,
+        /// What its value is.
+        value: Unsupported,
+    },
 }
 
-/// The item that `bytes` begin with, and what is behind it. `Ok(None)`: they end too early.
-///
-/// # Errors
-/// There is none, or one that only later versions have.
-pub fn item(bytes: &Bytes) -> Result<Option<(Item, Bytes)>, BadBytes> {
-    let mut reader = Reader::new(bytes.clone());
-    reader.allow(BUDGET);
-    match read(&mut reader) {
-        Ok(item) => Ok(Some((item, reader.rest()))),
-        Err(_) if reader.is_short() => Ok(None),
-        Err(error) => Err(error),
+/// The format of a file, as its header names it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Format {
+    version: u32,
+    is_valkey: bool,
+}
+
+impl Format {
+    /// Parses a file's header; `None` if it is not one of RDB.
+    pub fn of(header: &[u8; VERSION_BYTES]) -> Option<Self> {
+        let valkey = header.strip_prefix(b"VALKEY");
+        let digits = valkey.or_else(|| header.strip_prefix(b"REDIS"))?;
+        let version = std::str::from_utf8(digits).ok()?.parse().ok()?;
+        Some(Self { version, is_valkey: valkey.is_some() })
+    }
+
+    /// Returns whether a checksum follows [`Item::End`].
+    pub fn has_checksum(self) -> bool {
+        self.version >= 5
+    }
+
+    /// Parses the record that `bytes` begin with, and returns it with the remaining bytes.
+    /// `Ok(None)`: they end too early.
+    ///
+    /// # Errors
+    /// The record is damaged, or has an unknown type, so that its end cannot be found.
+    pub fn record(self, bytes: &Bytes) -> Result<Option<(Record, Bytes)>, BadBytes> {
+        let mut reader = Reader::new(bytes.clone()).of_valkey(self.is_valkey);
+        reader.allow(BUDGET);
+        match read(&mut reader) {
+            Ok(record) => Ok(Some((record, reader.rest()))),
+            Err(_) if reader.is_short() => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 
-fn read(reader: &mut Reader) -> Result<Item, BadBytes> {
+/// The version of the file that begins so; `None` if it is none of RDB.
+pub fn version(begin: &[u8; VERSION_BYTES]) -> Option<u32> {
+    Format::of(begin).map(|format| format.version)
+}
+
+/// The item that `bytes` of a file of Redis begin with, and what is behind it. `Ok(None)`: they end too early.
+///
+/// # Errors
+/// As [`Format::record`], and for [`Unsupported`] values other than those of modules.
+pub fn item(bytes: &Bytes) -> Result<Option<(Item, Bytes)>, BadBytes> {
+    let format = Format { version: super::VERSION.into(), is_valkey: false };
+    let Some((record, rest)) = format.record(bytes)? else { return Ok(None) };
+    let item = match record {
+        Record::Item(item) => item,
+        Record::Unsupported { key, value: Unsupported::Module(name) } => {
+            Item::OfModule { key, name }
+        }
+        Record::Unsupported { key, value } => return Err(of_key(&key, value)),
+    };
+    Ok(Some((item, rest)))
+}
+
+fn read(reader: &mut Reader) -> Result<Record, BadBytes> {
     let mut ends_at = None;
-    loop {
+    let item = loop {
         match reader.byte()? {
             codes::ENDS_AT_MILLISECOND => ends_at = Some(u64::from_le_bytes(reader.array()?)),
             codes::ENDS_AT_SECOND => {
@@ -89,61 +145,48 @@ fn read(reader: &mut Reader) -> Result<Item, BadBytes> {
             }
             codes::IDLE => drop(reader.length()?),
             codes::FREQUENCY => drop(reader.byte()?),
+            codes::VALKEY_SLOT_IMPORT if reader.is_valkey() => {
+                // The file has only some keys of these slots, and another node still owns them.
+                return Err(BadBytes::new(
+                    "RDB: saved during a slot migration; save the file again after the migration",
+                ));
+            }
+            types::KEY_METADATA => skip_key_metadata(reader)?,
             codes::NOTE => {
-                reader.string()?;
-                reader.string()?;
-                return Ok(Item::Note);
+                reader.skip_string()?;
+                reader.skip_string()?;
+                break Item::Note;
             }
-            codes::SIZES => {
-                reader.length()?;
-                reader.length()?;
-                return Ok(Item::Note);
-            }
+            codes::SIZES => break skip_numbers(reader, 2)?,
+            codes::SLOT_SIZES => break skip_numbers(reader, 3)?,
             codes::MODULE => {
                 // Its type, and when it is to be loaded, which is a number with a mark.
-                for _ in 0..3 {
-                    reader.length()?;
-                }
-                skip_module(reader)?;
-                return Ok(Item::Note);
+                skip_numbers(reader, 3)?;
+                skip_module_data(reader)?;
+                break Item::Note;
             }
-            codes::LIBRARY => return reader.string().map(Item::Library),
-            codes::DATABASE => return reader.length().map(Item::Database),
-            codes::END => return Ok(Item::End),
-            codes::OF_MODULE => {
-                let key = reader.string()?;
-                let name = module_name(reader.length()?);
-                skip_module(reader)?;
-                return Ok(Item::OfModule { key, name });
-            }
+            codes::LIBRARY => break Item::Library(reader.string()?),
+            codes::DATABASE => break Item::Database(reader.length()?),
+            codes::END => break Item::End,
             of_type => {
                 let key = reader.string()?;
-                let value = reader.value(of_type).map_err(|error| {
-                    BadBytes::new(format!("key \"{}\": {error}", key.escape_ascii()))
-                })?;
-                return Ok(Item::Key { key, value, ends_at });
+                match reader.decode(of_type).map_err(|error| of_key(&key, error))? {
+                    Decoded::Value(value) => break Item::Key { key, value, ends_at },
+                    // Redis skips such a key, too.
+                    Decoded::Empty => break Item::Note,
+                    Decoded::Unsupported(value) => return Ok(Record::Unsupported { key, value }),
+                }
             }
         }
-    }
+    };
+    Ok(Record::Item(item))
 }
 
-/// Passes over what a module has written: numbers and strings, each after a mark.
-fn skip_module(reader: &mut Reader) -> Result<(), BadBytes> {
-    loop {
-        match reader.length()? {
-            0 => return Ok(()),
-            1 | 2 => drop(reader.length()?),
-            3 => drop(reader.take(4)?),
-            4 => drop(reader.take(8)?),
-            5 => drop(reader.string()?),
-            _ => return Err(BadBytes::new("RDB: an unknown part of a module's value")),
-        }
-    }
+fn skip_numbers(reader: &mut Reader, count: usize) -> Result<Item, BadBytes> {
+    (0..count).try_for_each(|_| reader.length().map(drop))?;
+    Ok(Item::Note)
 }
 
-/// The name of a module's type: nine letters of six bits, behind which are ten bits of a version.
-fn module_name(id: u64) -> String {
-    const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    let letter = |at: u32| char::from(LETTERS[(id >> (10 + 6 * at)) as usize % 64]);
-    (0..9).rev().map(letter).collect()
+fn of_key(key: &[u8], error: impl std::fmt::Display) -> BadBytes {
+    BadBytes::new(format!("key \"{}\": {error}", key.escape_ascii()))
 }

@@ -4,13 +4,15 @@
 //! payload := type (1 byte) · body · version (2 bytes, low one first) · CRC-64 of all before (8 bytes, low ones first)
 //! ```
 //!
-//! Written are the plain forms of version 10, which Redis 7.0 and later read. Read is whatever Redis 5 to 7.2 writes: also
-//! the packed forms in which Redis has small values in memory (`packed`), and compressed strings.
+//! Values are written in the plain encodings of version 10, which Redis 7.0 and later read. All encodings of versions 1
+//! to 14 (Redis 8.8) and of Valkey's version 80 are read, including the compact ones (`packed`) and compressed strings.
+//! A type's layout never changes, so a value is judged by its type. The version only tells Redis's types from Valkey's.
 //!
 //! Invariant: any bytes are read without a panic. Memory is taken for what is really there: what is unpacked
 //! counts against the [budget](Reader) of its value.
 
 mod crc64;
+mod field_expiry;
 mod file;
 mod lzf;
 mod packed;
@@ -18,6 +20,7 @@ mod reader;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod unsupported;
 mod writer;
 
 use bytes::Bytes;
@@ -28,15 +31,17 @@ use crate::collection::list::{End, List};
 use crate::collection::set::Set;
 use crate::collection::sorted_set::{Scored, SortedSet};
 use crate::{BadBytes, Value};
-pub use file::{Item, VERSION_BYTES, item, version};
+pub use file::{Format, Item, Record, VERSION_BYTES, item, version};
 use packed::Packing;
 pub use reader::Reader;
 use reader::read_f64;
+pub use unsupported::Unsupported;
 pub(crate) use writer::put_string;
 
-/// The version that is written, and the last one that is read.
+/// The version that is written.
 const VERSION: u16 = 10;
-const VERSION_MAX: u16 = 11;
+/// The first version of Valkey's own format. Both formats are the same up to version 11.
+const VALKEY_VERSION_MIN: u16 = 80;
 
 const FOOTER_BYTES: usize = 10;
 
@@ -49,6 +54,7 @@ mod types {
     pub(super) const SORTED_SET_TEXT: u8 = 3;
     pub(super) const HASH: u8 = 4;
     pub(super) const SORTED_SET: u8 = 5;
+    pub(super) const MODULE: u8 = 7;
     pub(super) const HASH_ZIP_MAP: u8 = 9;
     pub(super) const LIST_ZIP_LIST: u8 = 10;
     pub(super) const SET_INT_SET: u8 = 11;
@@ -62,6 +68,37 @@ mod types {
     pub(super) const STREAM_2: u8 = 19;
     pub(super) const SET_LIST_PACK: u8 = 20;
     pub(super) const STREAM_3: u8 = 21;
+
+    // Redis only.
+    pub(super) const HASH_TTL_PRERELEASE: u8 = 22;
+    pub(super) const HASH_TTL: u8 = 24;
+    pub(super) const HASH_TTL_LIST_PACK: u8 = 25;
+    pub(super) const STREAM_4: u8 = 26;
+    pub(super) const STREAM_5: u8 = 27;
+    pub(super) const ARRAY: u8 = 28;
+    /// Not a type: the metadata of modules, which comes before the type.
+    pub(super) const KEY_METADATA: u8 = 0xf3;
+
+    // Valkey only.
+    pub(super) const VALKEY_HASH_TTL: u8 = 22;
+}
+
+/// A well-formed value.
+pub(crate) enum Decoded {
+    Value(Value),
+    /// A collection without elements. Old versions of Redis have written such keys by mistake.
+    Empty,
+    Unsupported(Unsupported),
+}
+
+impl Decoded {
+    fn into_value(self) -> Result<Value, BadBytes> {
+        match self {
+            Self::Value(value) => Ok(value),
+            Self::Empty => Err(BadBytes::new("RDB: a collection without elements")),
+            Self::Unsupported(what) => Err(BadBytes::new(what.to_string())),
+        }
+    }
 }
 
 /// The checksum of a file up to the end of `bytes`; `sum` is that of what comes before them.
@@ -85,35 +122,50 @@ pub(crate) fn seal(mut content: Vec<u8>) -> Bytes {
     content.into()
 }
 
-/// A reader of the type and the body in a payload of DUMP; `None` if its version is unknown or its checksum wrong.
+/// A reader of the type and the body in a payload of DUMP; `None` if its checksum is wrong.
 pub fn open(payload: &Bytes) -> Option<Reader> {
     let body = payload.len().checked_sub(FOOTER_BYTES)?;
     let (signed, sum) = payload.split_last_chunk::<8>()?;
     let version = u16::from_le_bytes([signed[body], signed[body + 1]]);
-    let is_known = version <= VERSION_MAX && u64::from_le_bytes(*sum) == crc64::sum(signed);
-    is_known.then(|| Reader::new(payload.slice(..body)))
+    let reader = Reader::new(payload.slice(..body)).of_valkey(version >= VALKEY_VERSION_MIN);
+    (u64::from_le_bytes(*sum) == crc64::sum(signed)).then_some(reader)
 }
 
 /// The value in a payload of DUMP.
 ///
 /// # Errors
-/// It is none, or one that only modules and later versions have.
+/// The payload is damaged, or its value is [`Unsupported`] or of an unknown type.
 pub fn value(payload: &Bytes) -> Result<Value, BadBytes> {
-    let mut reader = open(payload).ok_or_else(|| BadBytes::new("RDB: a later version"))?;
+    let mut reader = open(payload).ok_or_else(|| BadBytes::new("RDB: a wrong checksum"))?;
     reader.allow(file::BUDGET);
-    let of_type = reader.byte()?;
-    reader.value(of_type)
+    reader.payload()?.into_value()
 }
 
 impl Reader {
     /// The value of a type that follows.
     ///
     /// # Errors
-    /// There is none, or one that is too large, or of a type that only modules and later versions have.
+    /// The value is damaged, too large, [`Unsupported`] or of an unknown type.
     pub fn value(&mut self, of_type: u8) -> Result<Value, BadBytes> {
+        self.decode(of_type)?.into_value()
+    }
+
+    /// Reads the content of a DUMP payload: optional metadata, a type, and a value.
+    pub(crate) fn payload(&mut self) -> Result<Decoded, BadBytes> {
+        let mut of_type = self.byte()?;
+        if of_type == types::KEY_METADATA && !self.is_valkey() {
+            unsupported::skip_key_metadata(self)?;
+            of_type = self.byte()?;
+        }
+        self.decode(of_type)
+    }
+
+    fn decode(&mut self, of_type: u8) -> Result<Decoded, BadBytes> {
+        let unknown = || Err(BadBytes::new(format!("RDB: type {of_type} is unknown")));
         self.renew_budget();
         match of_type {
-            types::STRING => Ok(Value::String(self.string()?)),
+            _ if self.is_valkey() && of_type > types::VALKEY_HASH_TTL => unknown(),
+            types::STRING => Ok(Decoded::Value(Value::String(self.string()?))),
             types::LIST => {
                 let count = self.length()?;
                 let elements = (0..count).map(|_| self.string());
@@ -165,41 +217,53 @@ impl Reader {
             }
             types::SORTED_SET_ZIP_LIST => scored(pairs(self.unpacked(Packing::ZipList)?)?),
             types::SORTED_SET_LIST_PACK => scored(pairs(self.unpacked(Packing::ListPack)?)?),
-            types::STREAM | types::STREAM_2 | types::STREAM_3 => {
-                stream::read(self, of_type).map(|stream| Value::of(&stream))
+            types::HASH_TTL_PRERELEASE..=types::HASH_TTL_LIST_PACK => {
+                match field_expiry::read(self, of_type)? {
+                    Some(fields) => hash(fields),
+                    None => Ok(Decoded::Unsupported(Unsupported::FieldExpiry)),
+                }
             }
-            _ => Err(BadBytes::new(format!("RDB: type {of_type} is unknown"))),
+            types::STREAM
+            | types::STREAM_2
+            | types::STREAM_3
+            | types::STREAM_4
+            | types::STREAM_5 => Ok(Decoded::Value(Value::of(&stream::read(self, of_type)?))),
+            types::MODULE => {
+                let name = unsupported::skip_module_value(self)?;
+                Ok(Decoded::Unsupported(Unsupported::Module(name)))
+            }
+            types::ARRAY => {
+                unsupported::skip_array(self)?;
+                Ok(Decoded::Unsupported(Unsupported::Array))
+            }
+            _ => unknown(),
         }
     }
 }
 
-/// A value of a collection. In Redis no key has an empty one.
-fn filled<C: Typed>(collection: &C) -> Result<Value, BadBytes> {
-    match collection.is_empty() {
-        true => Err(BadBytes::new("RDB: a collection without elements")),
-        false => Ok(Value::of(collection)),
-    }
+fn filled<C: Typed>(collection: &C) -> Decoded {
+    if collection.is_empty() { Decoded::Empty } else { Decoded::Value(Value::of(collection)) }
 }
 
-fn list(elements: Vec<Bytes>) -> Result<Value, BadBytes> {
+fn list(elements: Vec<Bytes>) -> Result<Decoded, BadBytes> {
     let mut list = List::default();
     elements.iter().for_each(|element| list.push(End::Right, element));
-    filled(&list)
+    Ok(filled(&list))
 }
 
-fn set(members: Vec<Bytes>) -> Result<Value, BadBytes> {
+fn set(members: Vec<Bytes>) -> Result<Decoded, BadBytes> {
     let mut set = Set::default();
     let is_new = members.iter().all(|member| set.insert(member));
-    if is_new { filled(&set) } else { twice() }
+    if is_new { Ok(filled(&set)) } else { twice() }
 }
 
-fn hash(fields: Vec<(Bytes, Bytes)>) -> Result<Value, BadBytes> {
+fn hash(fields: Vec<(Bytes, Bytes)>) -> Result<Decoded, BadBytes> {
     let mut hash = Hash::default();
     let is_new = fields.into_iter().all(|(field, value)| hash.0.insert(&field, value).is_none());
-    if is_new { filled(&hash) } else { twice() }
+    if is_new { Ok(filled(&hash)) } else { twice() }
 }
 
-fn sorted_set(members: Vec<(Bytes, f64)>) -> Result<Value, BadBytes> {
+fn sorted_set(members: Vec<(Bytes, f64)>) -> Result<Decoded, BadBytes> {
     if members.iter().any(|(_, score)| score.is_nan()) {
         return Err(BadBytes::new("RDB: a score that is no number"));
     }
@@ -209,7 +273,7 @@ fn sorted_set(members: Vec<(Bytes, f64)>) -> Result<Value, BadBytes> {
         return twice();
     }
     let members = members.into_iter().map(|(name, score)| Scored { score, name: name.into() });
-    filled(&SortedSet::of(members.collect()))
+    Ok(filled(&SortedSet::of(members.collect())))
 }
 
 fn twice<T>() -> Result<T, BadBytes> {
@@ -217,7 +281,7 @@ fn twice<T>() -> Result<T, BadBytes> {
 }
 
 /// A sorted set whose scores are texts.
-fn scored(members: Vec<(Bytes, Bytes)>) -> Result<Value, BadBytes> {
+fn scored(members: Vec<(Bytes, Bytes)>) -> Result<Decoded, BadBytes> {
     let scored = |(name, score): (Bytes, Bytes)| read_f64(&score).map(|score| (name, score));
     let members = members.into_iter().map(scored).collect::<Option<_>>();
     sorted_set(members.ok_or_else(|| BadBytes::new("RDB: a score that is no number"))?)

@@ -20,6 +20,7 @@ pub struct Reader {
     budget: usize,
     budget_max: usize,
     is_short: bool,
+    is_valkey: bool,
 }
 
 /// A length, or the number of a special form.
@@ -31,7 +32,16 @@ enum Length {
 impl Reader {
     /// A reader of these bytes.
     pub fn new(bytes: Bytes) -> Self {
-        Self { rest: bytes, budget: BUDGET, budget_max: BUDGET, is_short: false }
+        Self { rest: bytes, budget: BUDGET, budget_max: BUDGET, is_short: false, is_valkey: false }
+    }
+
+    /// Selects Valkey's or Redis's meaning for the types and opcodes above those that both share.
+    pub(super) fn of_valkey(self, is_valkey: bool) -> Self {
+        Self { is_valkey, ..self }
+    }
+
+    pub(super) fn is_valkey(&self) -> bool {
+        self.is_valkey
     }
 
     /// Lets the parts of a value take so much memory.
@@ -136,6 +146,17 @@ impl Reader {
         Ok(string)
     }
 
+    /// Skips a string without decompressing it.
+    pub(super) fn skip_string(&mut self) -> Result<(), BadBytes> {
+        let stored = match self.any_length()? {
+            Length::Of(length) => length,
+            Length::Special(width @ 0..=2) => 1 << width,
+            Length::Special(3) => (self.length()?, self.length()?).0,
+            Length::Special(_) => return Err(BadBytes::new("RDB: unknown form of a string")),
+        };
+        self.take(stored).map(drop)
+    }
+
     /// The elements of a string that has them packed.
     pub(super) fn unpacked(&mut self, packing: Packing) -> Result<Vec<Bytes>, BadBytes> {
         let mut packed = Self::new(self.string()?);
@@ -164,6 +185,7 @@ impl Reader {
         match self.byte()? {
             255 => Ok(f64::NEG_INFINITY),
             254 => Ok(f64::INFINITY),
+            253 => Ok(f64::NAN),
             length => {
                 let text = self.take(length.into())?;
                 read_f64(&text).ok_or_else(|| BadBytes::new("RDB: a score that is no number"))

@@ -1,11 +1,11 @@
 //! Streams in RDB.
 //!
 //! ```text
-//! stream   := blocks · length · last id · [first id · last deleted id · entries ever added] · groups
+//! stream   := blocks · length · last id · [first id · last deleted id · entries ever added] · groups · [producers]
 //! block    := id of its first entry · list pack
 //! pack     := entries · deleted ones · fields · 0 · entry*          fields := number · name*
 //! entry    := flags · id less that of the block (two numbers) · [fields] · value* · number of elements before
-//! group    := name · last id · [entries read] · pending · consumers
+//! group    := name · last id · [entries read] · pending · consumers · [ids released by XNACK]
 //! pending  := id · time · deliveries
 //! consumer := name · time of its last request · [of its last entry] · ids of what is pending
 //! ```
@@ -30,6 +30,9 @@ const HAS_SAME_FIELDS: i64 = 2;
 /// Elements of an entry beside fields and values: flags and id.
 const ENTRY_HEAD: i64 = 3;
 
+/// The approximate memory of a group or consumer, which takes only a few bytes in a payload.
+const MEMBER_BYTES: usize = 128;
+
 pub(super) fn read(reader: &mut Reader, of_type: u8) -> Result<Stream, BadBytes> {
     let mut stream = Stream::default();
     for _ in 0..reader.length()? {
@@ -52,6 +55,9 @@ pub(super) fn read(reader: &mut Reader, of_type: u8) -> Result<Stream, BadBytes>
         numbers(reader)?;
         stream.deleted = numbers(reader)?;
         stream.added = reader.length()?;
+        if i64::try_from(stream.added).is_err() {
+            return Err(BadBytes::new("RDB: a stream's count of added entries is out of range"));
+        }
     }
     for _ in 0..reader.length()? {
         let mut group = group(reader, of_type)?;
@@ -63,7 +69,25 @@ pub(super) fn read(reader: &mut Reader, of_type: u8) -> Result<Stream, BadBytes>
         }
         stream.set_group(group);
     }
+    if of_type >= types::STREAM_4 {
+        skip_producers(reader)?;
+    }
     Ok(stream)
+}
+
+/// Skips the deduplication state of `XADD IDMP`. No command of Kontiki would read it.
+fn skip_producers(reader: &mut Reader) -> Result<(), BadBytes> {
+    // For how long and how many message ids are remembered.
+    numbers(reader)?;
+    for _ in 0..reader.length()? {
+        reader.skip_string()?;
+        for _ in 0..reader.length()? {
+            reader.skip_string()?;
+            numbers(reader)?;
+        }
+    }
+    // The counts of added entries and of duplicates.
+    numbers(reader).map(drop)
 }
 
 /// An id of 16 bytes.
@@ -125,6 +149,7 @@ fn group(reader: &mut Reader, of_type: u8) -> Result<Group, BadBytes> {
         // Below zero: nobody knows.
         _ => Some(reader.length()?.cast_signed()).filter(|read| *read >= 0),
     };
+    reader.spend(MEMBER_BYTES)?;
     let mut group = Group::new(&name, last, read);
     let mut given = BTreeMap::new();
     for _ in 0..reader.length()? {
@@ -134,24 +159,45 @@ fn group(reader: &mut Reader, of_type: u8) -> Result<Group, BadBytes> {
     for _ in 0..reader.length()? {
         let consumer = reader.string()?;
         let seen = time(reader)?;
-        if of_type == types::STREAM_3 {
+        if of_type >= types::STREAM_3 {
             time(reader)?;
         }
+        reader.spend(MEMBER_BYTES)?;
         if !group.create_consumer(&consumer, seen) {
             return Err(BadBytes::new("RDB: a consumer that is there twice"));
         }
-        for _ in 0..reader.length()? {
-            let id = id(reader)?;
-            let known = given.remove(&id);
-            let (given, times) =
-                known.ok_or_else(|| BadBytes::new("RDB: an unknown pending entry"))?;
-            group.set(Pending { id, consumer: consumer.clone(), given, times });
+        assign(reader, &mut group, &consumer, &mut given)?;
+    }
+    if of_type >= types::STREAM_5 {
+        // XNACK leaves pending entries without an owner. Redis's XPENDING shows their consumer as
+        // the empty string, so a consumer of that name owns them here, until they are claimed.
+        if !given.is_empty() {
+            group.create_consumer(b"", 0);
         }
+        assign(reader, &mut group, &Bytes::new(), &mut given)?;
     }
     match given.is_empty() {
         true => Ok(group),
         false => Err(BadBytes::new("RDB: a pending entry of no consumer")),
     }
+}
+
+/// Reads a list of ids, and moves their delivery times and counts from `given` to a consumer.
+fn assign(
+    reader: &mut Reader,
+    group: &mut Group,
+    consumer: &Bytes,
+    given: &mut BTreeMap<Id, (u64, i64)>,
+) -> Result<(), BadBytes> {
+    for _ in 0..reader.length()? {
+        let id = id(reader)?;
+        let known = given.remove(&id);
+        let (given, times) = known.ok_or_else(|| BadBytes::new("RDB: an unknown pending entry"))?;
+        // Each entry looks its consumer up by name, so a long name multiplies the work.
+        reader.spend(consumer.len())?;
+        group.set(Pending { id, consumer: consumer.clone(), given, times });
+    }
+    Ok(())
 }
 
 /// Milliseconds since the Unix epoch.

@@ -52,7 +52,7 @@ fn damaged_payloads_are_read_or_refused() {
             match random(4) {
                 0 => body.truncate(at.max(1)),
                 1 => body[at] = [0, 0x7f, 0x80, 0xff][random(4)],
-                2 => body[0] = random(22) as u8,
+                2 => body[0] = random(29) as u8,
                 _ => body[at] ^= 1 << random(8),
             }
         }
@@ -65,7 +65,7 @@ fn damaged_payloads_are_read_or_refused() {
 }
 
 #[test]
-fn a_payload_with_another_checksum_or_a_later_version_is_refused() {
+fn a_payload_with_another_checksum_is_refused() {
     let payload = dump(&Value::String(Bytes::from_static(b"text"))).unwrap();
     assert!(open(&payload).is_some());
     for at in 0..payload.len() {
@@ -74,10 +74,95 @@ fn a_payload_with_another_checksum_or_a_later_version_is_refused() {
         other[at] ^= 1;
         assert!(open(&other.into()).is_none());
     }
-    let mut later = payload[..payload.len() - FOOTER_BYTES].to_vec();
-    later.extend((VERSION_MAX + 1).to_le_bytes());
-    later.extend(crc64::sum(&later).to_le_bytes());
-    assert!(open(&later.into()).is_none());
+}
+
+fn sealed(content: &[u8], version: u16) -> Bytes {
+    let signed = [content, &version.to_le_bytes()].concat();
+    [&signed[..], &crc64::sum(&signed).to_le_bytes()].concat().into()
+}
+
+#[test]
+fn a_payload_is_judged_by_its_type_and_not_by_its_version() {
+    let text = Value::String(Bytes::from_static(b"v"));
+    for version in (1..=15).chain([80, 81]) {
+        assert_eq!(value(&sealed(b"\x00\x01v", version)).unwrap(), text, "{version}");
+        assert!(value(&sealed(b"\x40\x01v", version)).is_err(), "{version}");
+    }
+    // Metadata of one class, with one number.
+    assert_eq!(value(&sealed(b"\xf3\x01meta\x02\x05\x00\x00\x01v", 13)).unwrap(), text);
+}
+
+#[test]
+fn a_hash_is_refused_only_if_one_of_its_fields_expires() {
+    let plain = value(&sealed(b"\x04\x01\x01f\x01v", 11)).unwrap();
+    let list_pack =
+        |time: u8| [&b"\x0f\x0f\0\0\0\x03\0\x81f\x02\x81v\x02"[..], &[time, 1, 0xff]].concat();
+    for time in [0, 9] {
+        let of_valkey = if time == 0 { -1_i64 } else { time.into() };
+        // Type 22 has different layouts in Redis and in Valkey.
+        let cases = [
+            (12, [&[22, 1, time][..], b"\x01f\x01v"].concat()),
+            (12, [&[23][..], &list_pack(time)].concat()),
+            (12, [&[24][..], &[7; 8], &[1, time], b"\x01f\x01v"].concat()),
+            (12, [&[25][..], &[7; 8], &list_pack(time)].concat()),
+            (80, [&b"\x16\x01\x01f\x01v"[..], &of_valkey.to_le_bytes()].concat()),
+        ];
+        for (version, content) in cases {
+            let mut reader = open(&sealed(&content, version)).unwrap();
+            match reader.payload().unwrap() {
+                Decoded::Value(hash) if time == 0 => assert_eq!(hash, plain),
+                Decoded::Unsupported(Unsupported::FieldExpiry) if time > 0 => {}
+                _ => panic!("type {} of version {version}, time {time}", content[0]),
+            }
+            assert!(reader.is_empty());
+        }
+    }
+}
+
+#[test]
+fn a_stream_whose_counter_would_overflow_or_whose_parts_multiply_is_refused() {
+    let stream = |added: u64, groups: &[u8]| {
+        let mut body = vec![types::STREAM_2, 0, 0, 0, 0, 0, 0, 0, 0];
+        writer::put_length(&mut body, added);
+        read(&[&body[..], groups].concat().into())
+    };
+    assert!(stream(5, &[0]).is_ok());
+    assert!(stream(u64::MAX, &[0]).is_err());
+    // One consumer with a name of 1 MiB owns all pending entries.
+    let group = |pending: u8| {
+        let mut group = vec![1, 1, b'g', 0, 0, 0];
+        let ids = || (1..=pending).map(|id| u128::from(id).to_be_bytes());
+        writer::put_length(&mut group, pending.into());
+        ids().for_each(|id| group.extend([&id[..], &[0; 8], &[1]].concat()));
+        group.push(1);
+        put_string(&mut group, &vec![b'c'; 1 << 20]);
+        group.extend([0; 8]);
+        writer::put_length(&mut group, pending.into());
+        ids().for_each(|id| group.extend(id));
+        group
+    };
+    assert!(stream(0, &group(2)).is_ok());
+    assert!(stream(0, &group(100)).is_err());
+}
+
+#[test]
+fn opcodes_of_later_files_are_read_by_their_dialect() {
+    let (redis, valkey) = (Format::of(b"REDIS0013").unwrap(), Format::of(b"VALKEY080").unwrap());
+    let first = |format: Format, bytes: &'static [u8]| {
+        let (record, rest) = format.record(&Bytes::from_static(bytes))?.expect("a whole record");
+        assert!(rest.is_empty());
+        Ok::<_, BadBytes>(record)
+    };
+    for format in [redis, valkey] {
+        // The sizes of a slot, and an empty set.
+        assert_eq!(first(format, b"\xf4\x05\x01\x00").unwrap(), Record::Item(Item::Note));
+        assert_eq!(first(format, b"\x02\x01k\x00").unwrap(), Record::Item(Item::Note));
+    }
+    let with_metadata = b"\xfd\x02\0\0\0\xf3\x01meta\x05\x02ab\x00\x00\x01k\x01v";
+    let key = first(redis, with_metadata).unwrap();
+    assert!(matches!(key, Record::Item(Item::Key { ends_at: Some(2000), .. })), "{key:?}");
+    assert!(first(valkey, with_metadata).unwrap_err().to_string().contains("slot migration"));
+    assert!(first(valkey, b"\x1c\x01k\x00\x00").is_err(), "Valkey has no arrays");
 }
 
 /// Few bytes that stand for many are refused before they take memory.

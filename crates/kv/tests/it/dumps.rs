@@ -1,6 +1,6 @@
 //! DUMP and RESTORE, between Redis and here.
 //!
-//! `tests/dumps` has what several versions of Redis answer to DUMP. `KONTIKI_REWRITE=1` writes the file of the
+//! `tests/dumps` has what several versions of Redis and Valkey answer to DUMP. `KONTIKI_REWRITE=1` writes the file of the
 //! `redis-server` that is installed.
 
 use std::fmt::Write;
@@ -98,7 +98,9 @@ fn folder() -> PathBuf {
 fn rewrite(redis: &mut Client) {
     let info = bytes(&redis.call(&["INFO", "server"])).unwrap();
     let info = String::from_utf8(info.to_vec()).unwrap();
-    let version = info.lines().find_map(|line| line.strip_prefix("redis_version:")).unwrap();
+    let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
+    let valkey = field("valkey_version:").map(|version| format!("valkey-{version}"));
+    let version = valkey.as_deref().or(field("redis_version:")).unwrap();
     let mut file = String::new();
     for name in NAMES {
         let payload = bytes(&redis.call(&["DUMP", name])).unwrap();

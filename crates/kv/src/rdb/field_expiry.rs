@@ -1,0 +1,50 @@
+//! Hashes in the encodings that can give each field an expiry (Redis 7.4, Valkey 9).
+//!
+//! Redis keeps such an encoding after the last expiry was removed, so only the fields tell whether
+//! the hash is a plain one.
+
+use bytes::Bytes;
+
+use super::packed::Packing;
+use super::{Reader, types};
+use crate::BadBytes;
+
+/// Reads the fields and values of a hash; `None` if any field expires.
+pub(super) fn read(
+    reader: &mut Reader,
+    of_type: u8,
+) -> Result<Option<Vec<(Bytes, Bytes)>>, BadBytes> {
+    if matches!(of_type, types::HASH_TTL | types::HASH_TTL_LIST_PACK) {
+        // The earliest expiry. It is stale after HPERSIST.
+        reader.take(8)?;
+    }
+    let (mut fields, mut expires) = (Vec::new(), false);
+    match of_type {
+        // Field, value, and a time that is -1 for none.
+        types::VALKEY_HASH_TTL if reader.is_valkey() => {
+            for _ in 0..reader.length()? {
+                fields.push((reader.string()?, reader.string()?));
+                expires |= i64::from_le_bytes(reader.array()?) != -1;
+            }
+        }
+        // A time that is 0 for none, field, and value.
+        types::HASH_TTL | types::HASH_TTL_PRERELEASE => {
+            for _ in 0..reader.length()? {
+                expires |= reader.length()? != 0;
+                fields.push((reader.string()?, reader.string()?));
+            }
+        }
+        // A listpack of field, value, and a time that is 0 for none.
+        _ => {
+            let elements = reader.unpacked(Packing::ListPack)?;
+            let (triples, []) = elements.as_chunks::<3>() else {
+                return Err(BadBytes::new("RDB: a field without a value or an expiry"));
+            };
+            for [field, value, time] in triples {
+                expires |= **time != *b"0";
+                fields.push((field.clone(), value.clone()));
+            }
+        }
+    }
+    Ok((!expires).then_some(fields))
+}
