@@ -38,6 +38,17 @@ pub struct KeyView<V> {
 /// What the place behind a part begins with, in the place of a key; the number of elements up to there and the key follow.
 const WITHIN: [u8; 6] = [0xff, b'd', b'b', 0xfe, 0xfd, 0x12];
 
+/// The element count of a cursor that points behind a whole key.
+const BEHIND_ALL: u64 = u64::MAX;
+
+/// Returns the cursor behind `key`: the key itself, unless that would be mistaken for a place within a collection.
+fn behind(key: Bytes) -> Bytes {
+    match key.starts_with(&WITHIN) {
+        true => [&WITHIN, &BEHIND_ALL.to_be_bytes()[..], &key].concat().into(),
+        false => key,
+    }
+}
+
 /// Some keys of a view.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyPage {
@@ -56,7 +67,8 @@ impl<V: StoreView> KeyView<V> {
     /// # Errors
     /// [`MachineError`].
     pub fn open(view: V, applied: LogId) -> Result<Self, MachineError> {
-        let (_, tables) = Ledger::open(&Viewed(&view))?;
+        let (_, mut tables) = Ledger::open(&Viewed(&view))?;
+        tables.slots.has_databases = databases::are_there(&Viewed(&view))?;
         let whole = Mutex::default();
         Ok(Self { view, applied, slots: tables.slots, log_time: tables.log_time, whole })
     }
@@ -166,6 +178,8 @@ impl<V: StoreView> KeyView<V> {
         }
         let within = after.and_then(|after| after.strip_prefix(&WITHIN)?.split_first_chunk());
         let mut within = within.map(|(before, key)| (u64::from_be_bytes(*before), key));
+        let after =
+            within.take_if(|(before, _)| *before == BEHIND_ALL).map(|(_, key)| key).or(after);
         let mut live_rows = match after {
             _ if let Some((_, key)) = within => LiveRows::at_key(key, &self.slots),
             Some(key) => LiveRows::after(key, &self.slots),
@@ -190,7 +204,7 @@ impl<V: StoreView> KeyView<V> {
                     };
                     bytes += (key.len() + value.len()) as u64;
                     if bytes > bytes_max && !page.rows.is_empty() {
-                        page.last = last;
+                        page.last = last.map(behind);
                         return Ok(page);
                     }
                     let (kind, expires) = (header.kind, header.expires);
@@ -202,7 +216,7 @@ impl<V: StoreView> KeyView<V> {
                 }
                 page.looked_at += 1;
                 if page.looked_at >= LOOKED_AT_MAX {
-                    page.last = Some(key);
+                    page.last = Some(behind(key));
                     return Ok(page);
                 }
                 last = Some(key);

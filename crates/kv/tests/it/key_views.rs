@@ -1,11 +1,12 @@
 //! Keys of one moment, in pages and parts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_kv::command::strings::Set;
 use kontiki_kv::{KeyRow, KeyView, Store};
 use kontiki_types::{LogTime, Slot};
 
-use crate::group::Group;
+use crate::group::{Group, Write};
 
 fn view(group: &Group) -> KeyView<<kontiki_kv::MemStore as Store>::View> {
     let taken = group.machine.store().view().unwrap();
@@ -129,4 +130,22 @@ fn keys_that_are_due_and_those_a_flush_left_behind_are_not_there() {
     assert_eq!(found.keys().collect::<Vec<_>>(), ["stays"]);
     // A machine without anything has nothing.
     assert_eq!(read(&view(&Group::new()), "", 3, 1000).len(), 0);
+}
+
+#[test]
+fn a_key_that_looks_like_a_cursor_is_paged_over() {
+    let mut group = Group::new();
+    for number in 0..20 {
+        let key = [&b"\xffdb\xfe\xfd\x12"[..], format!("some key {number}").as_bytes()].concat();
+        let slot = Slot::of(&key);
+        let set = Set::new(key.into(), "v".into()).into();
+        group.write(Write::of(1, number + 1, slot, &set).proposal());
+    }
+    let (view, mut keys, mut after) = (view(&group), BTreeSet::new(), None);
+    for _ in 0..20 {
+        let page = view.page(b"", 0, u64::MAX, after.as_deref(), 1).unwrap();
+        keys.extend(page.rows.into_iter().map(|row| row.key));
+        after = page.last;
+    }
+    assert_eq!((keys.len(), after), (20, None));
 }
