@@ -1,7 +1,8 @@
 //! The state engine of a node.
 
+use kontiki_storage::disk::RealDisk;
 use kontiki_storage::engine::{Damage, FjallConfig, FjallEngine};
-use tracing::error;
+use tracing::{error, warn};
 
 use crate::error::StartError;
 use crate::settings::Settings;
@@ -11,6 +12,12 @@ pub(crate) fn open_engine(
     config: FjallConfig,
     open_files: usize,
 ) -> Result<FjallEngine, StartError> {
+    // The node's directory itself is the operator's, and keeps its mode.
+    for path in ["log", "state", "snapshots"].map(|name| settings.dir.join(name)) {
+        if let Err(error) = RealDisk.revoke_world_access(&path) {
+            warn!(%error, path = %path.display(), "cannot revoke the world's access to a directory");
+        }
+    }
     let path = settings.dir.join("state");
     let engine = FjallEngine::open_with_files(&path, config, open_files)?;
     for (group, Damage { path, detail }) in engine.damaged() {

@@ -15,7 +15,7 @@ use kontiki_types::{GroupId, Index, LogId};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::directory::{Directory, DirectoryError, Format};
-use crate::disk::ReadOnlyDisk;
+use crate::disk::{Disk, ReadOnlyDisk, RealDisk};
 use crate::engine::{self, GroupState};
 use crate::log::{Corruption, LogReport, OpenError, inspect_log};
 use crate::snapshot::{SnapshotError, Snapshots};
@@ -269,7 +269,7 @@ impl Report {
         }
         let unique = crate::random_u64()?;
         let scratch = std::env::temp_dir().join(format!("kontiki-verify-{unique:016x}"));
-        fs::create_dir_all(&scratch)?;
+        RealDisk.create_dir(&scratch)?;
         let found = engine::verify_states(&directory, &scratch);
         fs::remove_dir_all(&scratch)?;
         let mut found = found?;

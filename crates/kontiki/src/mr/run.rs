@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -354,7 +355,10 @@ fn sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, made: bool) ->
 fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant) -> Result<()> {
     let work = work_folder(args);
     let made_work = !work.is_dir();
-    fs::create_dir_all(&work).with_context(|| format!("cannot make {}", work.display()))?;
+    // Intermediate data may be in the shared temporary directory, so only the owner gets access.
+    let made = work.parent().map_or(Ok(()), fs::create_dir_all);
+    made.and_then(|()| fs::DirBuilder::new().recursive(true).mode(0o700).create(&work))
+        .with_context(|| format!("cannot make {}", work.display()))?;
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
     let job = LocalJob {
         program: &**program,

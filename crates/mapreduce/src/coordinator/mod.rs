@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use kontiki_net::{Limits, serve_routes};
 use kontiki_schedule::{Config, NoJournal, Record, RecoverError, Scheduler};
+use kontiki_storage::disk::{Disk, RealDisk};
 use kontiki_storage::random_u64;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -187,9 +188,17 @@ impl Front {
         let listener = listen(config.listen)?;
         let address = listener.local_addr().map_err(CoordinatorError::Start)?;
         let http = config.http.map(listen).transpose()?.map(from_std).transpose()?;
+        let own =
+            config.directory.iter().flat_map(|at| ["journal", "history"].map(|name| at.join(name)));
+        for path in own {
+            if let Err(error) = RealDisk.revoke_world_access(&path) {
+                let path = path.display();
+                tracing::warn!(%error, %path, "cannot revoke the world's access to a directory");
+            }
+        }
         let history = config.directory.map(|directory| directory.join("history"));
         if let Some(history) = &history {
-            std::fs::create_dir_all(history).map_err(CoordinatorError::Start)?;
+            RealDisk.create_dir(history).map_err(CoordinatorError::Start)?;
         }
         let core = Arc::<OnceLock<CoreHandle>>::default();
         let service = Service { core: Arc::clone(&core), lease: config.schedule.lease };

@@ -122,6 +122,20 @@ mod tests {
     }
 
     #[test]
+    fn only_the_owner_can_read_the_journal() {
+        use std::os::unix::fs::MetadataExt;
+        let folder = tempfile::tempdir().expect("a folder");
+        let (mut journal, _) = DiskJournal::open(folder.path()).expect("it opens");
+        journal.append(&[record(1)]).expect("written");
+        let path = folder.path().join("journal");
+        assert_eq!(path.metadata().expect("a directory").mode() & 0o077, 0);
+        for entry in path.read_dir().expect("a directory") {
+            let metadata = entry.expect("an entry").metadata().expect("a file");
+            assert!(metadata.len() == 0 || metadata.mode() & 0o077 == 0, "{metadata:?}");
+        }
+    }
+
+    #[test]
     fn records_are_there_after_a_restart_and_a_checkpoint_takes_their_place() {
         let folder = tempfile::tempdir().expect("a folder");
         let mut expected = Vec::new();

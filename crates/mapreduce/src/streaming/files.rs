@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use kontiki_storage::disk::{Disk, RealDisk};
 use serde::{Deserialize, Serialize};
 
 use crate::task::Attempt;
@@ -152,7 +153,7 @@ impl WorkingFolder {
         if path.exists() {
             fs::remove_dir_all(&path)?;
         }
-        fs::create_dir_all(&path)?;
+        RealDisk.create_dir(&path)?;
         // A process runs in it.
         let path = fs::canonicalize(path)?;
         let mut folder = Self { path, files: files.to_vec(), fresh: BTreeMap::new() };

@@ -3,7 +3,7 @@
 use std::fs;
 use std::io;
 use std::num::NonZeroU64;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use rustix::fs::{Advice, FallocateFlags, FlockOperation, fadvise, fallocate, flock, statvfs};
@@ -11,7 +11,8 @@ use rustix::io::Errno;
 
 use super::{Disk, File};
 
-/// The file system of this machine.
+/// The file system of this machine. Only their owner can access the files and directories that it
+/// creates, because they hold users' data and password hashes.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -33,12 +34,31 @@ const ALIGNMENT: usize = 4096;
 /// Between two pieces of a preallocation, for others that use the disk.
 const PREALLOCATION_PAUSE: std::time::Duration = std::time::Duration::from_millis(2);
 
+impl RealDisk {
+    /// Revokes the world's access to a directory that an earlier release has created with the default
+    /// mode. The access of its group stays, since an operator may rely on it.
+    ///
+    /// # Errors
+    /// The mode cannot be read or changed. A missing directory is no error.
+    pub fn revoke_world_access(self, directory: &Path) -> io::Result<()> {
+        let mode = match fs::metadata(directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            metadata => metadata?.mode(),
+        };
+        if mode & 0o007 == 0 {
+            return Ok(());
+        }
+        fs::set_permissions(directory, fs::Permissions::from_mode(mode & 0o7770))
+    }
+}
+
 impl Disk for RealDisk {
     type File = RealFile;
     type Lock = RealLock;
 
     fn create(&self, path: &Path) -> io::Result<RealFile> {
-        fs::OpenOptions::new().read(true).write(true).create_new(true).open(path).map(RealFile)
+        let mut options = fs::OpenOptions::new();
+        options.read(true).write(true).create_new(true).mode(0o600).open(path).map(RealFile)
     }
 
     fn open(&self, path: &Path) -> io::Result<RealFile> {
@@ -65,7 +85,9 @@ impl Disk for RealDisk {
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        // Missing parents may be shared with other programs, so they get the default mode.
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {

@@ -13,7 +13,6 @@
 //! tree the group's. A start keeps the highest such tree of a group and removes the others.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -174,7 +173,7 @@ impl FjallEngine {
         config: FjallConfig,
         open_files: usize,
     ) -> Result<Self, EngineError> {
-        fs::create_dir_all(path).map_err(io("create", path))?;
+        RealDisk.create_dir(path).map_err(io("create", path))?;
         let lock_path = path.join("lock");
         let lock = RealDisk.lock(&lock_path).map_err(io("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| EngineError::Locked(path.to_path_buf()))?;
