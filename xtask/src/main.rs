@@ -32,8 +32,8 @@ Usage: cargo xtask COMMAND
         target/acceptance/SUITE-small.json); suites: failover, simulation, mapreduce, moves,
         disks, operation
   released
-        builds target/released/kontiki from the commit that counts as released: tests of upgrades begin
-        with it
+        builds the released commits into target/released, for the upgrade tests, and compiles their
+        examples against today's crates
   tables [--check]
         renders the tables of the docs from bench/results/*.json, or says which one is out of date
   deps [--check]

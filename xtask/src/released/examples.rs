@@ -1,0 +1,77 @@
+//! Source compatibility: the examples of each release, type-checked against today's crates.
+//!
+//! `rustc` is called with the libraries that `cargo test --workspace` builds anyway. A package of its
+//! own would resolve other features, and compile all dependencies again.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Result;
+use serde_json::Value;
+
+use super::{RELEASES, Release};
+use crate::program::Program;
+
+/// Enough for a clean build on a slow machine.
+const BUILD_LIMIT: Duration = Duration::from_secs(3600);
+
+/// Returns whether all examples compile.
+pub(super) fn check(root: &Path, target: &Path) -> Result<bool> {
+    let messages = Program::new("cargo")
+        .args(["build", "--workspace", "--examples", "--message-format", "json-render-diagnostics"])
+        .in_directory(root)
+        .output_within(BUILD_LIMIT)?;
+    let externs: Vec<String> =
+        libraries(&messages).iter().map(|(name, path)| format!("--extern={name}={path}")).collect();
+    let scratch = target.join("released/examples");
+    let mut all_compile = true;
+    for release in &RELEASES {
+        for example in unpack(root, release, &scratch)? {
+            let compiles = Program::new("rustc")
+                .args(["--edition=2024", "--emit=metadata", "--cap-lints=allow", "--out-dir"])
+                .args([&scratch, &example])
+                .args([format!("-Ldependency={}", target.join("debug/deps").display())])
+                .args(&externs)
+                .in_directory(root)
+                .passes()?;
+            let verdict = if compiles { "compiles" } else { "DOES NOT COMPILE" };
+            println!("{}: {verdict}", example.strip_prefix(&scratch)?.display());
+            all_compile &= compiles;
+        }
+    }
+    fs::remove_dir_all(&scratch)?;
+    Ok(all_compile)
+}
+
+/// Returns the rlib of each library in cargo's JSON messages. A library that build scripts use, too,
+/// is built twice, and only the optimised copy is the one that our crates link.
+fn libraries(messages: &str) -> BTreeMap<String, String> {
+    let mut libraries = BTreeMap::new();
+    for message in messages.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok()) {
+        let mut files = message["filenames"].as_array().into_iter().flatten();
+        let rlib = files.find_map(|file| file.as_str().filter(|file| file.ends_with(".rlib")));
+        let (Some(name), Some(rlib)) = (message["target"]["name"].as_str(), rlib) else { continue };
+        if message["profile"]["opt_level"] != "0" || !libraries.contains_key(name) {
+            libraries.insert(name.to_owned(), rlib.to_owned());
+        }
+    }
+    libraries
+}
+
+/// Writes the examples of a release below `scratch`, with its documented upgrades applied.
+fn unpack(root: &Path, release: &Release, scratch: &Path) -> Result<Vec<PathBuf>> {
+    let git = |arguments: &[&str]| Program::new("git").args(arguments).in_directory(root).output();
+    let files = git(&["ls-tree", "-r", "--name-only", release.commit, "crates"])?;
+    let mut examples = Vec::new();
+    for file in files.lines().filter(|file| file.contains("/examples/") && file.ends_with(".rs")) {
+        let text = git(&["show", &format!("{}:{file}", release.commit)])?;
+        let text = release.upgrades.iter().fold(text, |text, (old, new)| text.replace(old, new));
+        let path = scratch.join(release.commit).join(file);
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::write(&path, text)?;
+        examples.push(path);
+    }
+    Ok(examples)
+}

@@ -1,0 +1,193 @@
+//! The releases, built from the project's own history: the starting points of the upgrade tests.
+
+mod examples;
+
+use anyhow::{Context, Result, bail};
+use std::fs;
+use std::path::{Path, PathBuf};
+use toml::{Table, Value};
+
+use crate::program::Program;
+
+/// A commit that counts as released.
+struct Release {
+    commit: &'static str,
+    /// The name of its binary in `released/`.
+    binary: &'static str,
+    /// The version that its packages get, so that builds in one target directory do not mix them up.
+    version: &'static str,
+    /// The source changes that CHANGELOG.md asks of its users, as old and new text of its examples.
+    upgrades: &'static [(&'static str, &'static str)],
+    /// Adapts the unpacked sources so that they can use today's compiled dependencies.
+    adapt: fn(&Path) -> Result<()>,
+}
+
+const RELEASES: [Release; 2] = [
+    Release {
+        commit: "ea28346",
+        binary: "kontiki",
+        version: "0.0.0",
+        // A `WriteSet` has `Row`s instead of `Bytes`.
+        upgrades: &[
+            ("Some(Bytes::copy_from_slice(&VALUE))", "Some(Bytes::copy_from_slice(&VALUE).into())"),
+            ("Some(Bytes::from(vec![b'v'; 128]))", "Some(Bytes::from(vec![b'v'; 128]).into())"),
+        ],
+        adapt: adapt_ea28346,
+    },
+    Release {
+        commit: "3559ac7",
+        binary: "kontiki-3559ac7",
+        version: "0.0.1",
+        upgrades: &[],
+        adapt: |_| Ok(()),
+    },
+];
+
+/// Builds each release into `released/` in the target directory, unless it is there, and compiles
+/// its examples against today's crates.
+pub fn build(root: &Path) -> Result<bool> {
+    let target = crate::target_directory(root);
+    for release in &RELEASES {
+        let binary = target.join("released").join(release.binary);
+        if !binary.exists() {
+            let source = source(root, &target, release)?;
+            // An example activates the features of dev-dependencies, as `cargo test` does.
+            let built = Program::new("cargo")
+                .args(["build", "--workspace", "--bin", "kontiki", "--example", "load"])
+                .args([Path::new("--target-dir"), &target])
+                .in_directory(&source)
+                .passes()?;
+            if !built {
+                bail!("the release {} does not build", release.commit);
+            }
+            fs::rename(target.join("debug/kontiki"), &binary).context("the released binary")?;
+            fs::remove_dir_all(&source)?;
+        }
+        println!("{}", binary.display());
+    }
+    examples::check(root, &target)
+}
+
+/// Unpacks the files of a release, and changes the manifests so that its build shares the target directory and the
+/// compiled dependencies of `cargo test --workspace`.
+fn source(root: &Path, target: &Path, release: &Release) -> Result<PathBuf> {
+    let Release { commit, version, .. } = *release;
+    let source = target.join("released/source");
+    if source.exists() {
+        fs::remove_dir_all(&source)?;
+    }
+    fs::create_dir_all(&source)?;
+    let archive = target.join("released/source.tar");
+    Program::new("git")
+        .args(["archive", "--output"])
+        .args([&archive])
+        .args([commit])
+        .in_directory(root)
+        .output()
+        .with_context(|| {
+            format!("the history has no commit {commit}: a clone with all of it does")
+        })?;
+    Program::new("tar")
+        .args(["--extract", "--file"])
+        .args([&archive])
+        .in_directory(&source)
+        .output()?;
+    fs::remove_file(&archive)?;
+    (release.adapt)(&source)?;
+    edit(&source.join("Cargo.lock"), |text| renumbered(text, version))?;
+
+    let today = fs::read_to_string(root.join("Cargo.toml"))?.parse()?;
+    let profile = profile(&today, &packages(&source)?)?;
+    let path = source.join("Cargo.toml");
+    let mut manifest: Table = renumbered(&fs::read_to_string(&path)?, version).parse()?;
+    manifest.insert("profile".to_owned(), Table::from_iter([("dev".to_owned(), profile)]).into());
+    fs::write(path, manifest.to_string())?;
+    Ok(source)
+}
+
+fn adapt_ea28346(source: &Path) -> Result<()> {
+    // Its MapReduce reads `file://` by a package's feature that changes what everything else is built upon.
+    // Upgrades are of stores, so it goes without.
+    edit(&source.join("Cargo.toml"), |text| {
+        text.replace(", features = [\"fs\"] }\nreqwest", " }\nreqwest")
+    })?;
+    edit(&source.join("crates/mapreduce/src/objects/mod.rs"), |text| {
+        let kept = text.lines().filter(|line| !line.contains("LocalFileSystem"));
+        kept.flat_map(|line| [line, "\n"]).collect()
+    })?;
+    // The tests of today switch on this feature of a package that builds both.
+    edit(&source.join("crates/net/Cargo.toml"), |text| {
+        text.replace("[build-dependencies]\n", "[build-dependencies]\nindexmap = \"2\"\n")
+    })
+}
+
+fn edit(path: &Path, change: impl Fn(&str) -> String) -> Result<()> {
+    let text = fs::read_to_string(path).with_context(|| path.display().to_string())?;
+    Ok(fs::write(path, change(&text))?)
+}
+
+/// Returns the names of the packages in `crates/`.
+fn packages(source: &Path) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(source.join("crates"))? {
+        let manifest: Table = fs::read_to_string(entry?.path().join("Cargo.toml"))?.parse()?;
+        let name = manifest.get("package").and_then(|package| package.get("name")?.as_str());
+        names.extend(name.map(str::to_owned));
+    }
+    Ok(names)
+}
+
+/// Returns today's dev profile, in which the release's own packages are unoptimised, since nobody measures them.
+fn profile(today: &Table, packages: &[String]) -> Result<Value> {
+    let dev = today.get("profile").and_then(|profiles| profiles.get("dev")?.as_table());
+    let mut dev = dev.context("Cargo.toml has no dev profile")?.clone();
+    let overrides = dev.entry("package").or_insert(Table::new().into()).as_table_mut();
+    let unoptimised: Table = "opt-level = 0\ncodegen-units = 16".parse()?;
+    let own = packages.iter().map(|name| (name.clone(), unoptimised.clone().into()));
+    overrides.context("profile.dev.package is not a table")?.extend(own);
+    Ok(dev.into())
+}
+
+/// The manifest or lock file with `version` for the project's own packages.
+fn renumbered(text: &str, version: &str) -> String {
+    let mut is_own = false;
+    let lines = text.lines().map(|line| {
+        let names_own = ["kontiki", "xtask"].iter().any(|name| {
+            line.starts_with(&format!("name = \"{name}")) || line.starts_with(&format!("{name}-"))
+        });
+        is_own =
+            names_own || line == "[workspace.package]" || is_own && line.starts_with("version");
+        match is_own {
+            true => line.replace("version = \"0.1.0\"", &format!("version = \"{version}\"")),
+            false => line.to_owned(),
+        }
+    });
+    lines.collect::<Vec<_>>().join("\n") + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{profile, renumbered};
+
+    #[test]
+    fn dependencies_get_todays_profile_and_own_packages_none_of_its_optimisation() {
+        let today =
+            "[profile.dev]\nopt-level = \"s\"\n[profile.dev.package.lua-src]\ndebug = false";
+        let dev = profile(&today.parse().unwrap(), &["kontiki-kv".to_owned()]).unwrap();
+        assert_eq!(dev["opt-level"].as_str(), Some("s"));
+        assert_eq!(dev["package"]["lua-src"]["debug"].as_bool(), Some(false));
+        assert_eq!(dev["package"]["kontiki-kv"]["opt-level"].as_integer(), Some(0));
+    }
+
+    #[test]
+    fn only_our_own_packages_get_another_version() {
+        let manifest = "[workspace.package]\nversion = \"0.1.0\"\n\n[workspace.dependencies]\n\
+                        kontiki-kv = { path = \"crates/kv\", version = \"0.1.0\" }\n\
+                        other = \"0.1.0\"\n";
+        let lock = "[[package]]\nname = \"kontiki-kv\"\nversion = \"0.1.0\"\n\n[[package]]\n\
+                    name = \"other\"\nversion = \"0.1.0\"\n";
+        assert_eq!(renumbered(manifest, "0.0.0").matches("0.0.0").count(), 2);
+        assert_eq!(renumbered(lock, "0.0.0").matches("0.0.0").count(), 1);
+        assert!(renumbered(lock, "0.0.0").ends_with("name = \"other\"\nversion = \"0.1.0\"\n"));
+    }
+}
