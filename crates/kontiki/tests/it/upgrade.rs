@@ -1,10 +1,11 @@
-//! A cluster of the released version becomes one of this version, node by node, under load: clients of
+//! A cluster of each release becomes one of this version, node by node, under load: clients of
 //! living nodes see no error, every write counts once, and all that was stored is there. Commands that the
 //! released version does not know are refused until the last node can follow.
 //!
-//! `cargo xtask released` builds the released version. Without it the test says so and is skipped, but
+//! `cargo xtask released` builds the releases. Without them the tests say so and are skipped, but
 //! not where `CI` is `true`.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -12,17 +13,37 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use kontiki_types::Level;
+
 use crate::cluster::{Client, Cluster, Node, folder, until};
 use crate::form::{amount, kontiki};
 
-/// The released program, if it was built.
-fn released() -> Option<PathBuf> {
-    let built = || {
-        let target = PathBuf::from(env!("CARGO_TARGET_TMPDIR"));
-        target.parent().map(|target| target.join("released/kontiki"))
-    };
-    let program = std::env::var_os("KONTIKI_RELEASED").map(PathBuf::from).or_else(built)?;
-    program.exists().then_some(program)
+/// A commit that counts as released.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Release {
+    /// Commit ea28346, with cluster version 1: strings in one database.
+    First,
+    /// Commit 3559ac7, with cluster version 2.
+    Second,
+}
+
+impl Release {
+    /// Returns its binary; `None` if it was not built, which fails where `CI` is `true`.
+    pub(crate) fn program(self) -> Option<PathBuf> {
+        let (variable, name) = match self {
+            Self::First => ("KONTIKI_RELEASED", "kontiki"),
+            Self::Second => ("KONTIKI_RELEASED_3559AC7", "kontiki-3559ac7"),
+        };
+        let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
+        let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);
+        if !program.exists() {
+            let why = "the releases are not built: cargo xtask released";
+            assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{why}");
+            eprintln!("skipped: {why}");
+            return None;
+        }
+        Some(program)
+    }
 }
 
 /// A client of one node that counts up, and takes no error while the node lives.
@@ -167,13 +188,56 @@ fn write_hash(cluster: &Cluster, node: usize) -> Result<Option<String>, String> 
     cluster.client(node).run(&["HSET", "hash", "field", "value"])
 }
 
-fn upgraded_under_load(groups: u32) {
-    let Some(program) = released() else {
-        let why = "the released version is not built: cargo xtask released";
-        assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{why}");
-        eprintln!("skipped: {why}");
-        return;
-    };
+/// Writes through every node what only cluster version 2 has, including a transaction and a script on keys of
+/// several groups. Old and new replicas must apply all of it alike.
+fn write_round(cluster: &Cluster) {
+    for node in 0..3 {
+        let mut client = cluster.client(node);
+        client.text(&["EVAL", COUNT_BOTH, "2", "a", "b"]);
+        client.text(&["FCALL", "count", "1", "called"]);
+        client.text(&["MULTI"]);
+        client.text(&["HINCRBY", "c", "field", "1"]);
+        client.text(&["RPUSH", "d", "element"]);
+        client.text(&["EXEC"]);
+        client.text(&["AUTH", "app", "secret"]);
+        client.text(&["SELECT", "7"]);
+        client.text(&["XADD", "stream", "*", "field", "value"]);
+    }
+}
+
+const COUNT_BOTH: &str = "redis.call('INCR', KEYS[1]); return redis.call('INCR', KEYS[2])";
+const LIBRARY: &str = "#!lua name=counters\n\
+    redis.register_function('count', function(keys) return redis.call('INCR', keys[1]) end)";
+
+/// Checks at every node that each write of so many rounds has counted once.
+fn check_rounds(cluster: &Cluster, rounds: usize) {
+    let expected = (3 * rounds).to_string();
+    for node in 0..3 {
+        let mut client = cluster.client(node);
+        for read in ["GET a", "GET b", "GET called", "HGET c field", "LLEN d"] {
+            assert_eq!(client.text(&read.split(' ').collect::<Vec<_>>()), expected, "{read}");
+        }
+        client.text(&["SELECT", "7"]);
+        assert_eq!(client.text(&["XLEN", "stream"]), expected);
+    }
+}
+
+/// Waits until the nodes have logged that each data group has the newest cluster version.
+fn await_newest_version(log: &Path, groups: u32) {
+    until("the newest cluster version", || {
+        let log = std::fs::read_to_string(log).ok()?;
+        let has_risen = |group| {
+            let fields = [format!("group={group}"), format!("level={}", Level::NEWEST)];
+            let has = |line: &str, field: &String| line.split(' ').any(|word| word == field);
+            log.lines().any(|line| fields.iter().all(|field| has(line, field)))
+        };
+        thread::sleep(Duration::from_millis(20));
+        (1..=groups).all(has_risen).then_some(())
+    });
+}
+
+fn upgraded_under_load(release: Release, groups: u32) {
+    let Some(program) = release.program() else { return };
     let (_root, dir) = folder();
     let cluster = Cluster::by(Command::new(&program), 3, &dir.join("data"), &dir, groups);
     let mut client = cluster.client(0);
@@ -183,6 +247,11 @@ fn upgraded_under_load(groups: u32) {
         client.text(&["SET", &name, &value]);
     }
     client.text(&["SET", "lasting", "v", "EX", "100000"]);
+    if release == Release::Second {
+        client.text(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]);
+        client.text(&["FUNCTION", "LOAD", LIBRARY]);
+        write_round(&cluster);
+    }
 
     let writers: Vec<Writer> =
         (0..3).map(|at| Writer::start(&cluster.nodes[at], format!("client-{at}"))).collect();
@@ -192,11 +261,16 @@ fn upgraded_under_load(groups: u32) {
     for (at, (place, writer)) in places.iter_mut().zip(&writers).enumerate() {
         writers.iter().for_each(|writer| writer.await_writes(writes));
         writer.is_away.store(true, Ordering::Release);
-        place.change(place.by(&kontiki()), &mut started);
+        let mut upgraded = place.by(&kontiki());
+        upgraded.stderr(File::options().append(true).open(dir.join("log")).expect("the log"));
+        place.change(upgraded, &mut started);
         // Its own client is served again, and so are the others, whatever the versions beside it are.
         writer.await_writes(1);
         writer.is_away.store(false, Ordering::Release);
-        if at < 2 {
+        if release == Release::Second {
+            write_round(&cluster);
+            check_rounds(&cluster, at + 2);
+        } else if at < 2 {
             // A node that has just started takes the others for down until it hears of them.
             until("the refusal for older nodes", || {
                 let refusal = write_hash(&cluster, at).expect_err("there are older nodes");
@@ -205,6 +279,11 @@ fn upgraded_under_load(groups: u32) {
             });
             assert!(cluster.client(at).run(&["SCAN", "0", "TYPE", "hash"]).is_ok());
         }
+    }
+    await_newest_version(&dir.join("log"), groups);
+    if release == Release::Second {
+        write_round(&cluster);
+        check_rounds(&cluster, 5);
     }
     until("a hash", || write_hash(&cluster, 2).ok());
     for node in 0..3 {
@@ -234,15 +313,26 @@ fn upgraded_under_load(groups: u32) {
     let output = places[0].by(&program).stdout(Stdio::piped()).stderr(Stdio::piped()).output();
     let output = output.expect("it runs");
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("has directory format version 2"), "{said}");
+    let refusal = format!("has directory format version {}", Level::NEWEST);
+    assert!(!output.status.success() && said.contains(&refusal), "{said}");
 }
 
 #[test]
 fn a_released_cluster_is_upgraded_node_by_node_under_load() {
-    upgraded_under_load(1);
+    upgraded_under_load(Release::First, 1);
 }
 
 #[test]
 fn a_released_sharded_cluster_is_upgraded_node_by_node_under_load() {
-    upgraded_under_load(3);
+    upgraded_under_load(Release::First, 3);
+}
+
+#[test]
+fn a_cluster_of_version_2_is_upgraded_node_by_node_under_load() {
+    upgraded_under_load(Release::Second, 1);
+}
+
+#[test]
+fn a_sharded_cluster_of_version_2_is_upgraded_node_by_node_under_load() {
+    upgraded_under_load(Release::Second, 3);
 }
