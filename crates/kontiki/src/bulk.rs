@@ -3,18 +3,26 @@
 //! A store that is filled is written to by nobody else. Every write sets a key to what it is to have, so one that is
 //! made again, or late, does no harm.
 
+use std::collections::HashSet;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
-use kontiki_client::{AnyRow, Client, Error, Op, Options, Row};
+use anyhow::{Context, Result, bail};
+use bytes::Bytes;
+use kontiki_client::{AnyRow, Client, Compare, Error, Op, OpResult, Options, Reason, Row, Version};
+use kontiki_types::{SYSTEM_DATABASE, split_key};
 use tokio::task::JoinSet;
 
+use crate::cli::OverwriteArgs;
 use crate::reach::{Reach, told};
 
 /// Keys and values of one batch come to about this.
 const BATCH_BYTES: usize = 512 << 10;
 /// Keys of one batch.
 const BATCH_KEYS: usize = 512;
+/// A longer string is written in two halves, because the longest does not fit into one log entry.
+const STRING_BYTES: usize = kontiki_kv::command::MAX_VALUE_BYTES / 2;
+/// The size of a page that is read from a view.
+pub(crate) const PAGE_BYTES: u32 = 1 << 20;
 /// Batches under way at once.
 const BATCHES: usize = 8;
 /// How long a batch is tried.
@@ -44,8 +52,8 @@ pub(crate) async fn connect(address: &Reach) -> Result<Client> {
     connected.map_err(|error| address.out_of_reach(error))
 }
 
-/// How many keys a store has.
-pub(crate) async fn keys_of(client: &Client) -> Result<u64> {
+/// Counts the keys of a store, without its system keys.
+async fn keys_of(client: &Client) -> Result<u64> {
     let views = client.open_views().await.map_err(told)?;
     for view in &views.groups {
         let _ = view.node.close_view(view.opened.view).await;
@@ -58,17 +66,39 @@ pub(crate) struct Filling {
     client: Client,
     under_way: JoinSet<Result<u64>>,
     written: u64,
+    /// With `--mirror`: the keys that were written. All others are deleted at the end.
+    source_keys: Option<HashSet<Box<[u8]>>>,
     /// What to do if not all gets there.
     hint: &'static str,
 }
 
 impl Filling {
-    pub(crate) fn new(client: Client, hint: &'static str) -> Self {
-        Self { client, under_way: JoinSet::new(), written: 0, hint }
+    /// Connects to a store, which must be empty unless `overwrite` says otherwise.
+    pub(crate) async fn begin(
+        address: &Reach,
+        overwrite: &OverwriteArgs,
+        hint: &'static str,
+    ) -> Result<Self> {
+        let client = connect(address).await?;
+        if !overwrite.replace && !overwrite.mirror {
+            let there = keys_of(&client).await?;
+            if there > 0 {
+                bail!(
+                    "the store has {there} keys already\nhint: --replace overwrites keys of the same \
+                     name, and --mirror also deletes all others"
+                );
+            }
+        }
+        let source_keys = overwrite.mirror.then(HashSet::new);
+        Ok(Self { client, under_way: JoinSet::new(), written: 0, source_keys, hint })
     }
 
     /// Writes rows, and returns how many keys are there by now.
     pub(crate) async fn add(&mut self, rows: Vec<AnyRow>) -> Result<u64> {
+        if let Some(keys) = &mut self.source_keys {
+            // Copied, because a slice would keep the values around it in memory.
+            keys.extend(rows.iter().map(|any| Box::from(&any.row.key[..])));
+        }
         for batch in batches(rows) {
             // A later part of a collection needs the ones before.
             let is_later_part = |op: &Op| matches!(op, Op::SetAny(row) if row.is_later_part());
@@ -79,10 +109,47 @@ impl Filling {
         Ok(self.written)
     }
 
-    /// Waits until everything is there.
-    pub(crate) async fn end(mut self) -> Result<u64> {
+    /// Waits for all writes. With `--mirror`, then deletes the keys that were not written, in one
+    /// database or in all, and prints their number. System keys stay. Returns the number of keys written.
+    pub(crate) async fn end(mut self, only_database: Option<u64>) -> Result<u64> {
         self.wait_for(0).await?;
+        show("");
+        let Some(source_keys) = self.source_keys.take() else { return Ok(self.written) };
+        let is_stale = |any: &AnyRow| {
+            let (database, _) = split_key(&any.row.key);
+            database != SYSTEM_DATABASE
+                && only_database.is_none_or(|only| only == u64::from(database))
+                && !any.is_later_part()
+                && !source_keys.contains(&any.row.key[..])
+        };
+        let deleted = self.delete(is_stale).await.context(self.hint)?;
+        println!("{deleted} keys that did not come from the source are deleted");
         Ok(self.written)
+    }
+
+    /// Scans the whole store, deletes the selected keys, and returns their number.
+    async fn delete(&self, is_selected: impl Fn(&AnyRow) -> bool) -> Result<u64> {
+        let views = self.client.open_views().await.map_err(told)?;
+        let mut deleted = 0;
+        for view in &views.groups {
+            let mut after = None;
+            loop {
+                let page = view.node.read_view_of_any_kind(view.opened.view, after, PAGE_BYTES);
+                let (rows, last) = page.await.map_err(told)?;
+                let deletes = rows.into_iter().filter(&is_selected);
+                let deletes: Vec<_> = deletes.map(|any| Op::Delete { key: any.row.key }).collect();
+                for batch in deletes.chunks(BATCH_KEYS) {
+                    deleted += write(self.client.clone(), batch.to_vec()).await?;
+                }
+                after = last;
+                if after.is_none() {
+                    break;
+                }
+            }
+            // An idle view is dropped anyway.
+            let _ = view.node.close_view(view.opened.view).await;
+        }
+        Ok(deleted)
     }
 
     async fn wait_for(&mut self, most: usize) -> Result<()> {
@@ -122,12 +189,39 @@ async fn write(client: Client, batch: Vec<Op>) -> Result<u64> {
     let keys = batch.iter().filter(is_key).count() as u64;
     let begun = Instant::now();
     loop {
-        match client.batch(batch.clone()).await {
-            Ok(_) => return Ok(keys),
+        match attempt(&client, batch.clone()).await {
+            Ok(()) => return Ok(keys),
             Err(Error::MayRetry { .. } | Error::Unknown { .. }) if begun.elapsed() < PATIENCE => {
                 tokio::time::sleep(PAUSE).await;
             }
             Err(error) => return Err(told(error)),
         }
     }
+}
+
+/// Sends a batch once. A string above [`STRING_BYTES`] is always alone in its batch.
+async fn attempt(client: &Client, mut batch: Vec<Op>) -> Result<(), Error> {
+    let second_half: Option<(Bytes, Bytes)> = match &mut batch[..] {
+        [Op::Set { key, value } | Op::SetUntil { key, value, .. }]
+            if value.len() > STRING_BYTES =>
+        {
+            Some((key.clone(), value.split_off(STRING_BYTES)))
+        }
+        _ => None,
+    };
+    let results = client.batch(batch).await?;
+    // The comparison keeps a delayed append of an earlier attempt from taking effect, and any append
+    // from creating a key that has expired.
+    if let (Some((key, value)), [OpResult::Set(version)]) = (second_half, &results[..])
+        && *version != Version::ABSENT
+    {
+        let unchanged = Compare { key: key.clone(), version: *version };
+        if client.transaction([unchanged], [Op::Append { key, value }]).await?.is_none() {
+            return Err(Error::MayRetry {
+                reason: Reason::Conflict,
+                message: "a large string changed while it was written".to_owned(),
+            });
+        }
+    }
+    Ok(())
 }

@@ -257,7 +257,20 @@ pub(crate) struct RestoreArgs {
     #[arg(long, conflicts_with = "dir")]
     pub(crate) check: bool,
     #[command(flatten)]
+    pub(crate) overwrite: OverwriteArgs,
+    #[command(flatten)]
     pub(crate) address: AddressArgs,
+}
+
+/// What `restore` and `import` do with a store that is not empty.
+#[derive(Args, Debug)]
+pub(crate) struct OverwriteArgs {
+    /// Fill a store that has keys: those of the same name are replaced, the others stay.
+    #[arg(long)]
+    pub(crate) replace: bool,
+    /// Like --replace, and then delete every key that did not come from the source.
+    #[arg(long)]
+    pub(crate) mirror: bool,
 }
 
 #[derive(Args, Debug)]
@@ -265,13 +278,15 @@ pub(crate) struct RestoreArgs {
     after_help = "Examples:\n  kontiki import dump.rdb\n  kontiki import redis://:password@localhost:6379"
 )]
 pub(crate) struct ImportArgs {
-    /// An RDB file of Redis 5 to 7.2, or a server: redis://USER:PASSWORD@HOST:PORT/DATABASE, of which only
+    /// An RDB file of Redis or Valkey, or a server: redis://USER:PASSWORD@HOST:PORT/DATABASE, of which only
     /// the host is needed.
     #[arg(value_name = "FILE|URL")]
     pub(crate) from: String,
-    /// Fill a store that has keys: those of the same name are replaced.
+    #[command(flatten)]
+    pub(crate) overwrite: OverwriteArgs,
+    /// Exit with 0 even if keys or functions are left out. They are listed either way.
     #[arg(long)]
-    pub(crate) replace: bool,
+    pub(crate) allow_partial: bool,
     /// Only check the file.
     #[arg(long)]
     pub(crate) check: bool,

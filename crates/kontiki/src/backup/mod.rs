@@ -9,7 +9,8 @@ mod restore;
 mod salvage;
 
 use std::fs::{self, File};
-use std::io::BufWriter;
+use std::io::{self, BufWriter};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -19,7 +20,7 @@ use kontiki_client::{AnyRow, Client, GroupView};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::bulk::{connect, runtime};
+use crate::bulk::{PAGE_BYTES, connect, runtime};
 use crate::cli::BackupArgs;
 use crate::reach::told;
 
@@ -27,9 +28,6 @@ use file::{Head, Totals, Writer};
 
 pub(crate) use restore::run as restore;
 pub(crate) use salvage::run as recover_with_loss;
-
-/// Read at a time.
-const PAGE_BYTES: u32 = 1 << 20;
 
 /// Groups that are read at once, and pages of them that wait to be written.
 const READERS: usize = 4;
@@ -72,7 +70,7 @@ async fn write(client: &Client, path: &Path) -> Result<(Totals, usize)> {
         epoch: views.groups.first().map_or(0, |view| view.opened.epoch),
         groups: views.groups.iter().map(|view| (view.group, view.opened.applied_index)).collect(),
     };
-    let file = File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
+    let file = create_private(path).with_context(|| format!("cannot write {}", path.display()))?;
     let failed = || format!("cannot write {}", path.display());
     let mut writer = Writer::begin(BufWriter::new(file), &head).with_context(failed)?;
 
@@ -127,6 +125,16 @@ async fn read(view: GroupView, pages: mpsc::Sender<Vec<AnyRow>>) -> Result<()> {
             return Ok(());
         }
     }
+}
+
+/// Creates a file that only its owner can read, because a backup has all data and password hashes.
+fn create_private(path: &Path) -> io::Result<File> {
+    // A file left by an interrupted run would keep its mode, and others may have it open.
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
 /// A name beside `path`, for what is not whole yet.

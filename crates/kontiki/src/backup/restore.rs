@@ -1,4 +1,4 @@
-//! restore: the keys of a backup into a store that has none.
+//! restore: the keys of a backup into a new or a running store.
 //!
 //! The whole file is checked before anything is written.
 
@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::file::{Head, Reader, Totals};
 use super::{beside, sync_folder};
-use crate::bulk::{Filling, connect, keys_of, runtime, show};
+use crate::bulk::{Filling, runtime, show};
 use crate::cli::RestoreArgs;
 use crate::reach::{OF_A_NODE, Reach};
 
@@ -32,7 +32,7 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
     }
     match &args.dir {
         Some(dir) => into_folder(args, dir, totals)?,
-        None => runtime()?.block_on(into_store(&args.file, &args.address.reach()?, totals))?,
+        None => runtime()?.block_on(into_store(args, &args.address.reach()?, totals))?,
     }
     println!("{keys} keys, {bytes} bytes are restored");
     if let Some(dir) = &args.dir {
@@ -56,24 +56,16 @@ fn open(path: &Path) -> Result<(Reader<BufReader<File>>, Head)> {
 }
 
 /// Fills a running store.
-async fn into_store(path: &Path, address: &Reach, totals: Totals) -> Result<()> {
-    let client = connect(address).await?;
-    let there = keys_of(&client).await?;
-    if there > 0 {
-        bail!(
-            "the store has {there} keys already\nhint: restore into an empty one, or empty this one \
-             first (FLUSHALL)"
-        );
-    }
-    let (mut reader, _) = open(path)?;
-    let partly = "the store holds a part of the backup now\nhint: FLUSHALL, and restore again";
-    let mut filling = Filling::new(client, partly);
+async fn into_store(args: &RestoreArgs, address: &Reach, totals: Totals) -> Result<()> {
+    let partly =
+        "the store holds a part of the backup now\nhint: restore again with --replace or --mirror";
+    let mut filling = Filling::begin(address, &args.overwrite, partly).await?;
+    let (mut reader, _) = open(&args.file)?;
     while let Some(rows) = reader.rows()? {
         let written = filling.add(rows).await?;
         show(&format!("{written} of {} keys", totals.keys));
     }
-    filling.end().await?;
-    show("");
+    filling.end(None).await?;
     Ok(())
 }
 
@@ -90,7 +82,7 @@ fn into_folder(args: &RestoreArgs, dir: &Path, totals: Totals) -> Result<()> {
     }
     let mut cluster = Local::start(args, &begun)?;
     let address = Reach::local(&cluster.address).patient(args.address.patience());
-    runtime()?.block_on(into_store(&args.file, &address, totals))?;
+    runtime()?.block_on(into_store(args, &address, totals))?;
     cluster.stop()?;
     fs::rename(&begun, dir).with_context(|| format!("cannot name the folder {}", dir.display()))?;
     sync_folder(dir)

@@ -1,7 +1,8 @@
 //! recover-with-loss: what is left of a store whose majority is gone for good, as a backup.
 
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder};
 use std::io::BufWriter;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,7 +11,7 @@ use kontiki_client::{AnyRow, Row};
 use kontiki_node::salvage::{KeyRow, Salvage};
 
 use super::file::{Head, Totals, Writer};
-use super::{beside, sync_folder};
+use super::{beside, create_private, sync_folder};
 use crate::cli::SalvageArgs;
 
 pub(crate) fn run(args: &SalvageArgs) -> Result<()> {
@@ -26,7 +27,10 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<()> {
         bail!("{} exists\nhint: another name", args.file.display());
     }
     let scratch = beside(&args.file, "scratch");
-    fs::create_dir(&scratch).with_context(|| format!("cannot make {}", scratch.display()))?;
+    DirBuilder::new()
+        .mode(0o700)
+        .create(&scratch)
+        .with_context(|| format!("cannot make {}", scratch.display()))?;
     let done = recover(args, &scratch);
     let _ = fs::remove_dir_all(&scratch);
     let Totals { keys, bytes } = done?;
@@ -70,7 +74,7 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
     let partial = beside(&args.file, "partial");
     let failed = || format!("cannot write {}", partial.display());
     let mut writer =
-        Writer::begin(BufWriter::new(File::create(&partial).with_context(failed)?), &head)
+        Writer::begin(BufWriter::new(create_private(&partial).with_context(failed)?), &head)
             .with_context(failed)?;
     found.read(|rows| writer.rows(&rows.into_iter().map(as_row).collect::<Vec<_>>()))?;
     let (file, totals) = writer.end().with_context(failed)?;

@@ -6,13 +6,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use kontiki_kv::rdb::{self, Item, VERSION_BYTES};
+use kontiki_kv::rdb::{self, Format, Item, Record, VERSION_BYTES};
 
 use super::{Found, Waiting};
 use crate::bulk::Filling;
 
-/// The last version that is read: that of Redis 7.2.
-const VERSION_MAX: u32 = 11;
 /// Read at a time, at least.
 const CHUNK: usize = 4 << 20;
 /// An item that is larger is none.
@@ -26,18 +24,20 @@ pub(super) fn read(path: &Path, found: &mut Found) -> Result<()> {
     let mut database = 0;
     loop {
         match dump.next()? {
-            Item::Key { key, value, ends_at } => drop(found.key(database, &key, &value, ends_at)),
-            Item::OfModule { key, name } => {
-                found.leave_out(database, &key, &format!("a value of the module type {name}"));
+            Record::Item(Item::Key { key, value, ends_at }) => {
+                found.key(database, &key, &value, ends_at);
             }
-            Item::Library(text) => {
-                let first = text.split(|byte| *byte == b'\n').next().unwrap_or_default();
-                let name = first.escape_ascii();
-                found.left_out.push(format!("functions, for FUNCTION LOAD: {name}"));
+            Record::Unsupported { key, value } => {
+                found.leave_out(database, &key, &value.to_string())
             }
-            Item::Database(number) => database = number,
-            Item::Note => {}
-            Item::End => return dump.end(),
+            Record::Item(Item::Library(text)) => {
+                found.leave_out_library(
+                    text.split(|byte| *byte == b'\n').next().unwrap_or_default(),
+                );
+            }
+            Record::Item(Item::Database(number)) => database = number,
+            Record::Item(Item::End) => return dump.end(),
+            Record::Item(_) => {}
         }
     }
 }
@@ -48,7 +48,8 @@ pub(super) async fn copy(path: &Path, keys: u64, filling: &mut Filling) -> Resul
     let (mut found, mut waiting, mut database) = (Found::default(), Waiting::default(), 0);
     let of = format!("of {keys} keys");
     loop {
-        match dump.next()? {
+        let Record::Item(item) = dump.next()? else { continue };
+        match item {
             Item::Key { key, value, ends_at } => {
                 let rows = found.key(database, &key, &value, ends_at);
                 waiting.add(rows, &of, filling).await?;
@@ -64,6 +65,7 @@ pub(super) async fn copy(path: &Path, keys: u64, filling: &mut Filling) -> Resul
 struct Dump {
     file: File,
     name: String,
+    format: Format,
     /// What was read and is not through yet.
     bytes: Bytes,
     is_at_end: bool,
@@ -74,36 +76,34 @@ struct Dump {
 impl Dump {
     fn open(path: &Path) -> Result<Self> {
         let name = path.display().to_string();
-        let file = File::open(path).with_context(|| format!("cannot open {name}"))?;
-        let mut dump = Self { file, name, bytes: Bytes::new(), is_at_end: false, sum: 0 };
-        dump.read_on()?;
-        let begin = dump.bytes.first_chunk::<VERSION_BYTES>().and_then(rdb::version);
-        match begin {
-            None => bail!(
-                "{} is no RDB file: it does not begin with REDIS and a version\nhint: an append-only \
-                 folder has one in it, NAME.base.rdb; `redis-cli --rdb FILE` gets one from a server",
-                dump.name
-            ),
-            Some(version) if version > VERSION_MAX => bail!(
-                "{} is of RDB version {version}, which is later than Redis 7.2\nhint: kontiki import \
-                 redis://HOST:PORT reads from the server",
-                dump.name
-            ),
-            Some(_) => dump.pass(VERSION_BYTES),
-        }
-        Ok(dump)
+        let mut file = File::open(path).with_context(|| format!("cannot open {name}"))?;
+        let mut header = Vec::new();
+        let read = file.by_ref().take(VERSION_BYTES as u64).read_to_end(&mut header);
+        read.with_context(|| format!("cannot read {name}"))?;
+        let Some(format) = header.first_chunk().and_then(Format::of) else {
+            bail!(
+                "{name} is no RDB file: it does not begin with REDIS or VALKEY and a version\nhint: \
+                 an append-only folder has one in it, NAME.base.rdb; `redis-cli --rdb FILE` gets one \
+                 from a server"
+            );
+        };
+        let sum = rdb::checksum(0, &header);
+        Ok(Self { file, name, format, bytes: Bytes::new(), is_at_end: false, sum })
     }
 
-    fn next(&mut self) -> Result<Item> {
+    fn next(&mut self) -> Result<Record> {
         loop {
-            let found = rdb::item(&self.bytes);
+            let found = self.format.record(&self.bytes);
             match found.with_context(|| format!("{} cannot be read", self.name))? {
-                Some((item, rest)) => {
+                Some((record, rest)) => {
                     self.pass(self.bytes.len() - rest.len());
-                    return Ok(item);
+                    return Ok(record);
                 }
-                None if self.is_at_end || self.bytes.len() > ITEM_MAX => {
+                None if self.is_at_end => {
                     bail!("{} was cut short: it ends within a key", self.name)
+                }
+                None if self.bytes.len() > ITEM_MAX => {
+                    bail!("{} is damaged, or has a value of more than 1 GiB", self.name)
                 }
                 None => self.read_on()?,
             }
@@ -115,12 +115,16 @@ impl Dump {
         while !self.is_at_end && self.bytes.len() <= SUM {
             self.read_on()?;
         }
-        let Some((sum, rest)) = self.bytes.split_first_chunk::<SUM>() else {
-            bail!("{} was cut short: it has no checksum", self.name);
-        };
-        let sum = u64::from_le_bytes(*sum);
-        if sum != 0 && sum != self.sum {
-            bail!("{} was altered: its checksum is not that of its content", self.name);
+        let mut rest = &self.bytes[..];
+        if self.format.has_checksum() {
+            let Some((sum, behind)) = rest.split_first_chunk::<SUM>() else {
+                bail!("{} was cut short: it has no checksum", self.name);
+            };
+            let sum = u64::from_le_bytes(*sum);
+            if sum != 0 && sum != self.sum {
+                bail!("{} was altered: its checksum is not that of its content", self.name);
+            }
+            rest = behind;
         }
         if !rest.is_empty() {
             bail!(

@@ -55,12 +55,33 @@ impl Server {
         Ok(Some(Self { address, login, database }))
     }
 
+    /// Returns the database that the URL selects; `None` for all.
+    pub(super) fn database(&self) -> Option<u64> {
+        self.database
+    }
+
     /// Writes what the server has. A key that changes meanwhile may be there as it was before.
-    pub(super) async fn copy(&self, found: &mut Found, filling: &mut Filling) -> Result<()> {
+    pub(super) async fn copy(
+        &self,
+        is_mirror: bool,
+        found: &mut Found,
+        filling: &mut Filling,
+    ) -> Result<()> {
         let mut redis = Connection::open(&self.address).await?;
         if !self.login.is_empty() {
             let login = [&[Bytes::from_static(b"AUTH")], &self.login[..]].concat();
             redis.ask(&[login]).await?;
+        }
+        if is_mirror && redis.is_cluster_node().await? {
+            bail!(
+                "{} is a node of a cluster, so --mirror would delete the keys of its other \
+                 nodes\nhint: import each primary with --replace",
+                self.address
+            );
+        }
+        // Functions belong to the server and not to one of its databases.
+        if self.database.is_none() {
+            redis.libraries().await?.iter().for_each(|name| found.leave_out_library(name));
         }
         let databases = match self.database {
             Some(one) => vec![one],
@@ -143,19 +164,27 @@ impl Connection {
         Ok(Self { stream, address: address.to_owned(), parser, input })
     }
 
-    /// Sends commands, and returns their replies. An error is one.
+    /// Sends commands and returns their replies; fails if any reply is an error.
     async fn ask(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
+        let replies = self.exchange(commands).await?;
+        for (command, reply) in commands.iter().zip(&replies) {
+            if let Reply::Error(error) = reply {
+                let name = command.first().cloned().unwrap_or_default();
+                let (name, error) = (name.escape_ascii(), error.escape_ascii());
+                bail!("{} answers {name} with \"{error}\"", self.address);
+            }
+        }
+        Ok(replies)
+    }
+
+    /// Sends commands and returns their replies, including errors.
+    async fn exchange(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>> {
         let mut out = BytesMut::new();
         commands.iter().for_each(|command| encode_request(&mut out, command));
         self.stream.write_all(&out).await.with_context(|| format!("{} hung up", self.address))?;
         let mut replies = Vec::with_capacity(commands.len());
         while replies.len() < commands.len() {
             match self.parser.parse(&mut self.input) {
-                ReplyParse::Reply(Reply::Error(error)) => {
-                    let name = commands[replies.len()].first().cloned().unwrap_or_default();
-                    let (name, error) = (name.escape_ascii(), error.escape_ascii());
-                    bail!("{} answers {name} with \"{error}\"", self.address);
-                }
                 ReplyParse::Reply(reply) => replies.push(reply),
                 ReplyParse::Invalid(error) => {
                     return Err(anyhow!(error))
@@ -171,6 +200,27 @@ impl Connection {
             }
         }
         Ok(replies)
+    }
+
+    /// Returns whether the server has only a shard of its keyspace. A proxy may refuse `INFO`.
+    async fn is_cluster_node(&mut self) -> Result<bool> {
+        let info = self.exchange(&[words(&["INFO", "server"])]).await?;
+        let text = info.first().and_then(bulk).unwrap_or_default();
+        let is_cluster = |line| matches!(line, "redis_mode:cluster" | "server_mode:cluster");
+        Ok(String::from_utf8_lossy(&text).lines().any(is_cluster))
+    }
+
+    /// Returns the names of the function libraries; none if the server refuses to list them, as all
+    /// before Redis 7.0 do.
+    async fn libraries(&mut self) -> Result<Vec<Bytes>> {
+        let reply = self.exchange(&[words(&["FUNCTION", "LIST"])]).await?.pop();
+        let Some(Reply::Array(libraries)) = reply else { return Ok(Vec::new()) };
+        // Each description begins with "library_name" and the name.
+        let name = |library: &Reply| match library {
+            Reply::Array(fields) => fields.get(1).and_then(bulk),
+            _ => None,
+        };
+        Ok(libraries.iter().filter_map(name).collect())
     }
 
     /// The databases that have keys.
@@ -200,7 +250,8 @@ impl Connection {
         let mut bytes = 0;
         for (key, reply) in keys.iter().zip(replies.as_chunks::<2>().0) {
             // One that is gone by now is no key any more.
-            let [Reply::Bulk(payload), Reply::Integer(left)] = reply else { continue };
+            // PTTL says -2 if the key went after DUMP, and -1 if it does not expire.
+            let [Reply::Bulk(payload), Reply::Integer(left @ -1..)] = reply else { continue };
             bytes += payload.len();
             let ends_at = u64::try_from(*left).ok().map(|left| now + left.max(1));
             match rdb::value(payload) {

@@ -9,15 +9,20 @@ mod live;
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Row};
+use kontiki_kv::command::MAX_VALUE_BYTES;
 use kontiki_kv::{KeyRow, Value};
-use kontiki_types::{DATABASES, LogTime, key_in};
+use kontiki_types::{DATABASES, LogTime, PAGE_MARK, key_in, split_key};
 
-use crate::bulk::{Filling, connect, keys_of, runtime, show};
+use crate::bulk::{Filling, runtime, show};
 use crate::cli::ImportArgs;
 
 /// Rows are written once there are so many, or bytes of them.
 const ROWS: usize = 512;
 const BYTES: usize = 4 << 20;
+/// An upper bound for the bytes of a write beside its key and value.
+const ENTRY_OVERHEAD_BYTES: usize = 256;
+/// A longer key is truncated in the list of what was left out.
+const KEY_BYTES_SHOWN: usize = 1024;
 
 pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     let server = live::Server::named(&args.from)?;
@@ -29,31 +34,19 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
         if server.is_some() {
             bail!("--check is for files");
         }
-        found.left_out.iter().for_each(|line| println!("left out: {line}"));
-        println!("sound: {} keys, {} left out", found.keys, found.left_out.len());
-        return Ok(());
+        return found.report(&format!("sound: {} keys", found.keys), args.allow_partial);
     }
-    runtime()?.block_on(async {
-        let client = connect(&args.address.reach()?).await?;
-        let there = keys_of(&client).await?;
-        if there > 0 && !args.replace {
-            bail!(
-                "the store has {there} keys already\nhint: with --replace they stay, but for those of the \
-                 same name"
-            );
-        }
-        let hint = "the store has a part of the keys now\nhint: import again with --replace";
-        let mut filling = Filling::new(client, hint);
+    let keys = runtime()?.block_on(async {
+        let hint =
+            "the store has a part of the keys now\nhint: import again with --mirror or --replace";
+        let mut filling = Filling::begin(&args.address.reach()?, &args.overwrite, hint).await?;
         match &server {
-            Some(server) => server.copy(&mut found, &mut filling).await?,
+            Some(server) => server.copy(args.overwrite.mirror, &mut found, &mut filling).await?,
             None => file::copy(args.from.as_ref(), found.keys, &mut filling).await?,
         }
-        let keys = filling.end().await?;
-        show("");
-        found.left_out.iter().for_each(|line| println!("left out: {line}"));
-        println!("{keys} keys are imported, {} left out", found.left_out.len());
-        Ok(())
-    })
+        filling.end(server.as_ref().and_then(live::Server::database)).await
+    })?;
+    found.report(&format!("{keys} keys are imported"), args.allow_partial)
 }
 
 /// What a Redis has.
@@ -79,22 +72,58 @@ impl Found {
             self.leave_out(database, key, &format!("there are {DATABASES} databases"));
             return Vec::new();
         };
+        if split_key(key).0 != 0 || key.starts_with(&PAGE_MARK) {
+            self.leave_out(database, key, "keys that begin with these bytes are reserved");
+            return Vec::new();
+        }
         if let Some(why) = KeyRow::misfit(&kept, value) {
             self.leave_out(database, key, &why);
             return Vec::new();
         }
-        self.keys += 1;
-        let rows = KeyRow::of(&kept, value, ends_at.map(LogTime)).into_iter();
-        rows.map(|row| {
+        // Zero would mean that the key never expires.
+        let ends_at = ends_at.map(|at| at.max(1));
+        let rows = KeyRow::of(&kept, value, ends_at.map(LogTime)).into_iter().map(|row| {
             let (kind, value) = row.packed();
             AnyRow { row: Row { key: row.key, value, expires_at_ms: ends_at }, kind }
-        })
-        .collect()
+        });
+        let rows: Vec<AnyRow> = rows.collect();
+        // A write names its key twice.
+        let part_bytes_max = MAX_VALUE_BYTES - 2 * kept.len() - ENTRY_OVERHEAD_BYTES;
+        if rows.iter().any(|any| any.kind != 0 && any.row.value.len() > part_bytes_max) {
+            let why = "an element, or the consumer groups of a stream, of 8 MiB or more";
+            self.leave_out(database, key, why);
+            return Vec::new();
+        }
+        self.keys += 1;
+        rows
     }
 
     fn leave_out(&mut self, database: u64, key: &[u8], why: &str) {
-        let key = key.escape_ascii();
-        self.left_out.push(format!("key \"{key}\" of database {database}: {why}"));
+        let shown = key.get(..KEY_BYTES_SHOWN).unwrap_or(key);
+        let more = if shown.len() < key.len() { "..." } else { "" };
+        let key = shown.escape_ascii();
+        self.left_out.push(format!("key \"{key}\"{more} of database {database}: {why}"));
+    }
+
+    fn leave_out_library(&mut self, name: &[u8]) {
+        self.left_out.push(format!("functions, for FUNCTION LOAD: {}", name.escape_ascii()));
+    }
+
+    /// Prints what was left out and a summary.
+    ///
+    /// # Errors
+    /// Something was left out, and the user has not allowed that.
+    fn report(&self, summary: &str, allow_partial: bool) -> Result<()> {
+        self.left_out.iter().for_each(|line| println!("left out: {line}"));
+        let count = self.left_out.len();
+        println!("{summary}, {count} left out");
+        if count > 0 && !allow_partial {
+            bail!(
+                "the import is incomplete: {count} keys or function libraries are left out\nhint: \
+                 they are listed on stdout; --allow-partial accepts this"
+            );
+        }
+        Ok(())
     }
 }
 

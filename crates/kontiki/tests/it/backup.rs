@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use crate::cluster::{Client, Cluster, folder};
+use crate::cluster::{Client, Cluster, folder, until};
 use crate::form::{amount, figure, kontiki};
 
 /// Clients that write them, and look at them again.
@@ -36,6 +37,10 @@ fn succeeded(output: &Output) -> String {
 fn refused(output: &Output, why: &str) {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && errors.contains(why), "{errors}");
+}
+
+fn assert_private(path: &Path) {
+    assert_eq!(path.metadata().expect("it exists").mode() & 0o077, 0, "{}", path.display());
 }
 
 /// Clients at all nodes share the keys.
@@ -79,6 +84,7 @@ fn recovered(dir: &Path) {
     assert!(!said.contains("no directory has them") && !said.contains("left out"), "{said}");
     let keys = keys() + 4 + 50;
     assert!(said.contains(&format!("\n{keys} keys, ")), "{said}");
+    assert_private(&left);
     let checked = succeeded(&run(&["restore", "--check"], &[&left]));
     assert!(checked.starts_with(&format!("sound: {keys} keys, ")), "{checked}");
     for node in &nodes {
@@ -182,4 +188,48 @@ fn check(cluster: &Cluster, before: u64, counts: &BTreeMap<String, u64>) {
     assert!(first >= before, "count:0: {first}, and {before} was acknowledged before");
     let size: usize = client.text(&["DBSIZE"]).parse().expect("a number");
     assert!((keys() + 4..=keys() + 4 + counts.len()).contains(&size), "{size} keys");
+}
+
+#[test]
+fn a_store_with_users_is_restored_into_and_keys_are_replaced_or_mirrored_on_request() {
+    const STRING_BYTES_MAX: usize = 8 << 20;
+    let (_root, dir) = folder();
+    let store = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
+    let (address, backup) = (&store.nodes[0].grpc, dir.join("store.backup"));
+    let restore =
+        |flags: &[&str]| run(&[&["restore", "--addr", address], flags].concat(), &[&backup]);
+    let mut client = store.client(0);
+    client.text(&["ACL", "SETUSER", "app", "on", ">old", "~*", "+@all"]);
+    client.text(&["SET", "key", "saved"]);
+    // The longest string does not fit into one log entry.
+    client.text(&["SETRANGE", "long", &(STRING_BYTES_MAX - 3).to_string(), "end"]);
+    client.text(&["EXPIRE", "long", "7200"]);
+    // An interrupted backup has left a file with the default mode.
+    fs::write(dir.join("store.backup.partial"), "left").expect("a file");
+    succeeded(&run(&["backup", "--addr", address], &[&backup]));
+    assert_private(&backup);
+    ["log", "state"].iter().for_each(|name| assert_private(&dir.join("data/node-1").join(name)));
+
+    let library = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
+    client.text(&["FUNCTION", "LOAD", library]);
+    client.text(&["ACL", "SETUSER", "app", "resetpass", ">new"]);
+    client.text(&["FLUSHALL"]);
+    succeeded(&restore(&[]));
+    assert_eq!(client.text(&["STRLEN", "long"]), STRING_BYTES_MAX.to_string());
+    assert_eq!(client.text(&["GETRANGE", "long", "-3", "-1"]), "end");
+    assert_ne!(client.text(&["TTL", "long"]), "-1");
+    until("the backup's users", || store.client(0).run(&["AUTH", "app", "old"]).ok());
+
+    client.text(&["DEL", "key"]);
+    client.text(&["RPUSH", "key", "another type"]);
+    client.text(&["SET", "later", "v"]);
+    let mut other = store.client(0);
+    other.text(&["SELECT", "3"]);
+    other.text(&["HSET", "key", "field", "v"]);
+    refused(&restore(&[]), "has 4 keys already");
+    succeeded(&restore(&["--replace"]));
+    assert_eq!(client.text(&["MGET", "key", "later"]), "saved\nv");
+    assert!(succeeded(&restore(&["--mirror"])).starts_with("2 keys that did not come from"));
+    assert_eq!((client.text(&["DBSIZE"]), other.text(&["DBSIZE"])), ("2".into(), "0".into()));
+    assert_eq!(client.text(&["FCALL", "f", "0"]), "1", "the backup has no functions");
 }
