@@ -64,6 +64,7 @@ mod reshape;
 mod resp;
 mod rights;
 pub mod salvage;
+mod script_memory;
 mod script_trace;
 mod scripts;
 mod scrub;

@@ -22,8 +22,19 @@ use crate::apply::States;
 use crate::input::{FailOnPanic, Input};
 use crate::mailbox::{Sender, mailbox};
 use crate::priority::yield_to_others;
+use crate::script_memory::{Lease, ResidentSize, ScriptMemory};
 use crate::script_trace::Recorder;
 use crate::shared::Shared;
+
+/// How long all scripts of one transaction may keep the quick thread.
+const QUICK_WRITE_MAX: Duration = Duration::from_millis(250);
+
+/// After so many writes of a batch were put off, the others get a tenth of their time. Otherwise a
+/// pipeline of endless scripts would keep `SCRIPT KILL` waiting for seconds.
+const PUT_OFF_AT_FULL_TIME: u32 = 8;
+
+/// How often a slow script that waits for memory tries again.
+const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Writes with scripts that are to be carried out over the state of a group.
 pub(crate) struct Rehearse {
@@ -45,6 +56,7 @@ struct Runner {
     states: Arc<dyn States>,
     node: Arc<Shared>,
     slow: Arc<Slow>,
+    memory: Arc<ScriptMemory>,
 }
 
 /// The scripts and functions that have run for long, as long as their threads hold on to them.
@@ -94,15 +106,67 @@ impl Base for State<'_> {
     }
 }
 
-/// How long the scripts of a thread may run.
+/// The time and memory that the scripts of a thread may use.
 struct Limits {
     slow: Arc<Slow>,
     pace: Pace,
     left: Duration,
+    /// When the current script began, and the write that it belongs to.
     begun: Instant,
+    write_begun: Instant,
+    /// Writes of this batch that have run out of time.
+    put_off: u32,
     /// What runs, if it may run for long.
     running: Option<Arc<Running>>,
+    memory: Arc<ScriptMemory>,
+    /// The share of a slow thread. The quick one has a fixed limit.
+    lease: Option<Lease>,
+    resident: ResidentSize,
+    /// The resident set size when the interpreter was created, and when the batch began.
+    resident_at_start: u64,
+    resident_at_batch: u64,
     trace: Recorder,
+}
+
+impl Limits {
+    fn begin_batch(&mut self, pace: Pace, left: Duration) {
+        let now = Instant::now();
+        (self.pace, self.left, self.write_begun, self.put_off) = (pace, left, now, 0);
+        self.resident_at_batch = self.resident.bytes(now);
+    }
+
+    /// Returns whether the process has grown beyond its limit during the interpreter's life.
+    fn has_outgrown_node(&mut self) -> bool {
+        self.memory.is_exhausted(self.resident_at_start, self.resident.bytes(Instant::now()))
+    }
+
+    fn is_killed(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| running.is_killed.load(Ordering::Relaxed))
+    }
+
+    /// Returns how the running script has to stop, if it has to.
+    fn check(&mut self) -> Option<Stop> {
+        let now = Instant::now();
+        let is_exhausted =
+            self.memory.is_exhausted(self.resident_at_batch, self.resident.bytes(now));
+        let write_took = now - self.write_begun;
+        if let Some(most) = self.pace.most() {
+            let most = if self.put_off < PUT_OFF_AT_FULL_TIME { most } else { most / 10 };
+            let is_late = now - self.begun > most || write_took > QUICK_WRITE_MAX;
+            self.put_off += u32::from(is_late);
+            return (is_late || is_exhausted).then_some(Stop::Later);
+        }
+        let text = if self.is_killed() {
+            "ERR Script killed by user with SCRIPT KILL..."
+        } else if write_took > self.left {
+            "ERR Script ended since it has run for 5 seconds"
+        } else if is_exhausted {
+            "ERR not enough memory: the node has exceeded its `memory` setting while the script ran"
+        } else {
+            return self.lease.as_ref().is_some_and(Lease::is_revoked).then_some(Stop::Later);
+        };
+        Some(Stop::With(Bytes::from_static(text.as_bytes())))
+    }
 }
 
 /// The limits of a thread, which change from batch to batch, and its node.
@@ -112,23 +176,35 @@ impl Control for Shift {
     fn begin(&mut self, call: Option<&Fcall>) {
         let mut limits = self.0.borrow_mut();
         limits.begun = Instant::now();
-        limits.running = (limits.pace == Pace::Slow).then(|| limits.slow.begin(call));
+        // A kill holds for the rest of the write, which is all that a slow thread runs.
+        if limits.pace == Pace::Slow && !limits.is_killed() {
+            limits.running = Some(limits.slow.begin(call));
+        }
     }
 
     fn look(&mut self) -> Option<Stop> {
-        let limits = self.0.borrow();
-        let took = limits.begun.elapsed();
-        if let Some(most) = limits.pace.most() {
-            return (took > most).then_some(Stop::Later);
+        self.0.borrow_mut().check()
+    }
+
+    fn memory_max(&self) -> usize {
+        let Limits { lease, memory, .. } = &*self.0.borrow();
+        if lease.is_some() { memory.slow_bytes_max } else { memory.quick_bytes_max }
+    }
+
+    fn reserve(&mut self, bytes: usize) -> Result<(), Stop> {
+        let bytes_max = self.memory_max();
+        let mut limits = self.0.borrow_mut();
+        if bytes > bytes_max {
+            let is_slow = limits.lease.is_some();
+            return Err(if is_slow { Stop::out_of_memory(bytes_max) } else { Stop::Later });
         }
-        let is_killed = |running: &Arc<Running>| running.is_killed.load(Ordering::Relaxed);
-        if limits.running.as_ref().is_some_and(is_killed) {
-            let text = b"ERR Script killed by user with SCRIPT KILL...";
-            return Some(Stop::With(Bytes::from_static(text)));
+        while limits.lease.as_ref().is_some_and(|lease| !lease.try_grow(bytes)) {
+            if let Some(stop) = limits.check() {
+                return Err(stop);
+            }
+            thread::sleep(MEMORY_RETRY_INTERVAL);
         }
-        (took > limits.left).then(|| {
-            Stop::With(Bytes::from_static(b"ERR Script ended since it has run for 5 seconds"))
-        })
+        Ok(())
     }
 
     fn called(&mut self, database: u8, words: &[Bytes]) {
@@ -140,7 +216,9 @@ impl Control for Shift {
     }
 
     fn end_write(&mut self, is_final: bool) {
-        self.0.borrow_mut().trace.end_write(is_final);
+        let mut limits = self.0.borrow_mut();
+        limits.trace.end_write(is_final);
+        limits.write_begun = Instant::now();
     }
 
     fn receivers(&mut self, message: &Said) -> usize {
@@ -165,13 +243,23 @@ impl Control for Shift {
 
 impl Runner {
     /// An interpreter and its limits. If there is no memory for it, that is tried again with the next batch.
-    fn engine(&self) -> Option<(Engine, Rc<RefCell<Limits>>)> {
+    fn engine(&self, pace: Pace) -> Option<(Engine, Rc<RefCell<Limits>>)> {
+        let now = Instant::now();
+        let mut resident = ResidentSize::new();
+        let resident_at_start = resident.bytes(now);
         let limits = Limits {
             slow: Arc::clone(&self.slow),
-            pace: Pace::Quick,
+            pace,
             left: Duration::ZERO,
-            begun: Instant::now(),
+            begun: now,
+            write_begun: now,
+            put_off: 0,
             running: None,
+            memory: Arc::clone(&self.memory),
+            lease: (pace == Pace::Slow).then(|| self.memory.lease()),
+            resident,
+            resident_at_start,
+            resident_at_batch: resident_at_start,
             trace: Recorder::default(),
         };
         let limits = Rc::new(RefCell::new(limits));
@@ -186,21 +274,21 @@ impl Runner {
 
     fn run(&self, engine: &mut Option<(Engine, Rc<RefCell<Limits>>)>, work: Rehearse) {
         let Rehearse { group, batch, term, log_time, pace, left, is_full, writes } = work;
+        // What libraries keep in their variables can pin many times its size in fragmented pages.
+        engine.take_if(|(_, limits)| limits.borrow_mut().has_outgrown_node());
         if engine.is_none() {
-            *engine = self.engine();
+            *engine = self.engine(pace);
         }
         let may_wait = pace == Pace::Slow;
         let engine = engine.as_mut().filter(|_| may_wait || !self.states.is_lent(group));
         let mut trace = ScriptTrace::default();
         let (entry, fates) = match engine {
             Some((engine, limits)) => {
-                {
-                    let mut limits = limits.borrow_mut();
-                    (limits.pace, limits.left) = (pace, left);
-                }
+                limits.borrow_mut().begin_batch(pace, left);
                 let state = State { states: &*self.states, group, may_wait, is_full };
                 let bytes_max = self.node.settings.entry_bytes_max();
-                let rehearsed = rehearse(&state, engine, log_time, bytes_max, &writes);
+                let rehearsed =
+                    engine.batch(|engine| rehearse(&state, engine, log_time, bytes_max, &writes));
                 trace = limits.borrow_mut().trace.take();
                 rehearsed
             }
@@ -235,7 +323,8 @@ pub(crate) fn start(
     node: &Arc<Shared>,
 ) -> std::io::Result<Sender<Rehearse>> {
     let (sender, work) = mailbox::<Rehearse>();
-    let runner = Runner { states, node: Arc::clone(node), slow: Arc::default() };
+    let memory = Arc::new(ScriptMemory::new(node.budgets.memory));
+    let runner = Runner { states, node: Arc::clone(node), slow: Arc::default(), memory };
     let run = move || {
         let _guard = FailOnPanic(runner.node.events.clone(), "scripts");
         let (mut items, mut engine) = (Vec::new(), None);

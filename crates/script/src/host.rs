@@ -126,12 +126,7 @@ fn log(lua: &Lua, watch: &Watch, args: &MultiValue) -> Result<()> {
         message.extend(word.as_bytes().iter().take(LOG_BYTES_MAX.saturating_sub(message.len())));
     }
     message.truncate(LOG_BYTES_MAX);
-    let line = escaped(&message);
-    // The line is buffered until the script's outcome is known.
-    let mut charge = Charge::new(lua, watch);
-    charge.add(4 * size_of::<String>() + line.capacity())?;
-    charge.retain();
-    watch.log(level, line);
+    watch.log(level, escaped(&message));
     Ok(())
 }
 

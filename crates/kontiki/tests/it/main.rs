@@ -23,6 +23,7 @@ mod pages;
 mod pipelines;
 mod redis_clients;
 mod script_effects;
+mod script_limits;
 mod shards;
 mod unread;
 mod upgrade;

@@ -70,7 +70,6 @@ fn whatever_a_script_builds_counts_against_its_memory() {
         "return redis.acl_check_cmd('exists', unpack(many))",
         "for i = 1, 2000 do redis.call('publish', 'c', s) end",
         "for i = 1, 2000 do redis.call('set', 'k', s) end",
-        "while true do redis.log(0, s) end",
         "return #cmsgpack.pack(many)",
         "return #cmsgpack.pack(unpack(many))",
         "return #cmsgpack.unpack('\\221\\0\\16\\0\\0' .. string.rep('\\144', 2^20))",
