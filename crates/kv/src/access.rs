@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_types::{Level, LogTime, Slot};
 
 use crate::position::ScanPosition;
-use crate::{BadBytes, EventClass, Used, Value};
+use crate::{BadBytes, EventClass, Meter, Used, Value};
 
 /// A live key.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +28,11 @@ pub trait Access {
     /// it, so that old logs replay unchanged and replicas of different releases agree.
     fn level(&self) -> Level {
         Level::NEWEST
+    }
+
+    /// Returns the meter that the running command charges.
+    fn meter(&self) -> Meter<'_> {
+        Meter::UNLIMITED
     }
 
     /// The live record of `key`.

@@ -32,8 +32,8 @@ use crate::tallies::Tallies;
 use crate::uses::Uses;
 use crate::value::WithPages;
 use crate::{
-    Access, AccessMut, BadBytes, EventClass, Gate, MachineError, PageRows, Record, Row, Steward,
-    Store, Used, Value, sizes,
+    Access, AccessMut, BadBytes, EventClass, Gate, Kind, MachineError, Meter, PageRows, Record,
+    Row, Steward, Store, Used, Value, sizes,
 };
 
 /// Set in the version of a key that is due but not expired yet: it differs from every version
@@ -49,6 +49,7 @@ pub(crate) struct Batch<'a, S> {
     pub(crate) steward: Option<&'a dyn Steward>,
     pub(crate) ledger: &'a mut Ledger,
     pub(crate) level: Level,
+    pub(crate) meter: Meter<'a>,
     /// The entry at hand.
     pub(crate) index: Index,
     /// The time of the commands: the log time, or that at which they were rehearsed.
@@ -328,10 +329,15 @@ impl<S: Store> Access for Batch<'_, S> {
         self.level
     }
 
+    fn meter(&self) -> Meter<'_> {
+        self.meter
+    }
+
     fn get(&self, key: &[u8]) -> Option<Record> {
         let place = ScanPosition::of(key);
         let (header, row) = self.row(place, key).filter(|(header, _)| !header.is_due(self.now))?;
-        record(header, &self.unfolded(place, key, row)?, self.now)
+        let record = record(header, &self.unfolded(place, key, row)?, self.now)?;
+        self.meter.read(key, &record.value).then_some(record)
     }
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
@@ -391,6 +397,7 @@ impl<S: Store> Access for Batch<'_, S> {
 
 impl<S: Store> AccessMut for Batch<'_, S> {
     fn put_value(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
+        self.meter.write(key, &value);
         let place = ScanPosition::of(key);
         let old = self.lent.take().or_else(|| self.header(place, key));
         let expires = expires.map(|at| at.max(LogTime(1)));
@@ -429,6 +436,10 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         if let Some((header, row)) = self.row(place, key)
             && !header.is_due(self.now)
         {
+            // The expiry is in the row's header, so the whole row is written again.
+            if header.kind == Kind::String {
+                self.meter.write(key, &row.value(header.kind));
+            }
             let expires = expires.map(|at| at.max(LogTime(1)));
             self.write(place, key, expires, Some(header), |_, _, version| {
                 (row.with(Header { expires, version, ..header }), false)

@@ -28,7 +28,7 @@ impl Amount for u64 {
 }
 
 /// How far the walk is.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Walked {
     /// Up to this row; empty: to none.
     To(Bytes),
@@ -43,17 +43,56 @@ pub(crate) struct Counted<A> {
     // Invariant: the sum over the live incarnations of all slots.
     live: A,
     walked: Walked,
+    /// `live` and `walked` as of the savepoint, while there is one.
+    saved: Option<(A, Walked)>,
+    /// The sums that were replaced since the savepoint, oldest first.
+    undo: Vec<((Slot, u64), A)>,
 }
 
 impl<A: Amount> Counted<A> {
     pub(crate) fn new() -> Self {
         let walked = Walked::To(Bytes::new());
-        Self { slots: BTreeMap::new(), live: A::default(), walked }
+        Self { slots: BTreeMap::new(), live: A::default(), walked, saved: None, undo: Vec::new() }
     }
 
     /// There are no rows.
     pub(crate) fn begin_anew(&mut self) {
-        *self = Self { walked: Walked::Through, ..Self::new() };
+        let before = std::mem::take(&mut self.slots);
+        if self.saved.is_some() {
+            self.undo.extend(before);
+        }
+        (self.live, self.walked) = (A::default(), Walked::Through);
+    }
+
+    /// Sets a savepoint.
+    pub(crate) fn begin(&mut self) {
+        self.saved = Some((self.live, self.walked.clone()));
+    }
+
+    /// Drops the savepoint, and keeps the changes.
+    pub(crate) fn release(&mut self) {
+        self.saved = None;
+        self.undo.clear();
+    }
+
+    /// Undoes the changes since the savepoint, and drops it.
+    pub(crate) fn roll_back(&mut self) {
+        let Some(saved) = self.saved.take() else { return };
+        (self.live, self.walked) = saved;
+        while let Some((of, sum)) = self.undo.pop() {
+            self.change(of, |_| sum);
+        }
+    }
+
+    fn change(&mut self, of: (Slot, u64), change: impl FnOnce(A) -> A) {
+        let sum = self.slots.entry(of).or_default();
+        if self.saved.is_some() {
+            self.undo.push((of, *sum));
+        }
+        *sum = change(*sum);
+        if *sum == A::default() {
+            self.slots.remove(&of);
+        }
     }
 
     /// A row has come. `is_live`: its incarnation is the slot's.
@@ -68,12 +107,7 @@ impl<A: Amount> Counted<A> {
         if !self.has_passed(row) {
             return;
         }
-        if let Some(sum) = self.slots.get_mut(&of) {
-            *sum = sum.without(amount);
-            if *sum == A::default() {
-                self.slots.remove(&of);
-            }
-        }
+        self.change(of, |sum| sum.without(amount));
         if is_live {
             self.live = self.live.without(amount);
         }
@@ -88,7 +122,7 @@ impl<A: Amount> Counted<A> {
     /// Nobody will ask for rows of the slot under lower incarnations.
     pub(crate) fn forget_before(&mut self, slot: Slot, incarnation: u64) {
         while let Some((&of, _)) = self.slots.range((slot, 0)..(slot, incarnation)).next() {
-            self.slots.remove(&of);
+            self.change(of, |_| A::default());
         }
     }
 
@@ -112,8 +146,7 @@ impl<A: Amount> Counted<A> {
 
     /// Counts a row that the walk has come to.
     pub(crate) fn count(&mut self, of: (Slot, u64), amount: A, is_live: bool) {
-        let sum = self.slots.entry(of).or_default();
-        *sum = sum.and(amount);
+        self.change(of, |sum| sum.and(amount));
         if is_live {
             self.live = self.live.and(amount);
         }

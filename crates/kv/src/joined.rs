@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kontiki_types::{Level, LogTime, Slot};
 
+use crate::budget::logical_bytes;
 use crate::command::ScanPosition;
 use crate::command::joint::{Carried, Change, Decision};
-use crate::{Access, AccessMut, BadBytes, EventClass, Record, Value};
+use crate::{Access, AccessMut, BadBytes, EventClass, Meter, Record, Value};
 
 /// A key of another group.
 #[derive(Debug)]
@@ -29,6 +30,12 @@ impl<'a> Joined<'a> {
         Ok(Self { own, foreign: foreign.collect() })
     }
 
+    /// Returns the bytes of the values that were written to keys of other groups.
+    pub(crate) fn changed_bytes(&self) -> u64 {
+        let changed = self.foreign.values().filter(|foreign| foreign.is_changed);
+        changed.flat_map(|foreign| &foreign.record).map(|record| logical_bytes(&record.value)).sum()
+    }
+
     /// What has become of the keys of other groups.
     pub(crate) fn changes(self) -> Vec<(Bytes, Change)> {
         let change = |foreign: &Foreign| {
@@ -39,6 +46,7 @@ impl<'a> Joined<'a> {
 
     fn put_foreign(&mut self, key: &[u8], record: Option<Record>) -> bool {
         let Some(foreign) = self.foreign.get_mut(key) else { return false };
+        record.iter().for_each(|record| self.own.meter().write(key, &record.value));
         *foreign = Foreign { record, is_changed: true };
         true
     }
@@ -53,9 +61,14 @@ impl Access for Joined<'_> {
         self.own.level()
     }
 
+    fn meter(&self) -> Meter<'_> {
+        self.own.meter()
+    }
+
     fn get(&self, key: &[u8]) -> Option<Record> {
         let Some(foreign) = self.foreign.get(key) else { return self.own.get(key) };
-        let record = foreign.record.clone()?;
+        let record =
+            foreign.record.clone().filter(|record| self.meter().read(key, &record.value))?;
         record.expires.is_none_or(|expires| expires > self.now()).then_some(record)
     }
 

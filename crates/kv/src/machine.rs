@@ -6,6 +6,7 @@ mod counts;
 mod evicting;
 mod joint;
 mod rehearsed;
+mod savepoint;
 
 pub use aside::{Aside, Asked};
 use evicting::Limited;
@@ -18,6 +19,7 @@ use kontiki_types::{ClientId, Index, Level, LogId, LogTime, Seq, Slot};
 
 use crate::awaited::Awaited;
 use crate::batch::{Batch, Collected, LastRead};
+use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
 use crate::check::Sums;
 use crate::clients::{Kept, RETRY_WINDOW_MAX_MS, Record};
 use crate::command::{Read, Write, no_steward};
@@ -26,24 +28,21 @@ use crate::events::Events;
 use crate::expiry::{self, ExpiryCursor, first_due};
 use crate::hash::hash64;
 use crate::joints::Joints;
+use crate::key_rules::refusal_at_apply;
 use crate::layout::{self, read_level};
 use crate::ledger::{Ledger, Tables, free_reply};
 use crate::litter::{self, Litter};
 use crate::lookups::Lookups;
 use crate::overlay::{Merged, Overlay, Stored};
-use crate::page_key::PageKey;
 use crate::position::ScanPosition;
 use crate::query::View;
 use crate::steward::{Closed, first_closed};
 use crate::tallies::Tallies;
 use crate::{
-    Access, BadBytes, Body, EventFlags, Gate, KeyEvent, LookupCounts, MachineError, Outcome,
+    Access, BadBytes, Body, EventFlags, Gate, KeyEvent, LookupCounts, MachineError, Meter, Outcome,
     Proposal, QueryAnswer, Reply, Row, SlotRows, Steward, Stewards, Store, Touched, Verdict,
     WriteRequest, WriteSet,
 };
-
-/// The longest key. A row's key is a little longer, and engines allow 64 KiB.
-pub const KEY_BYTES_MAX: usize = 60_000;
 
 /// A write that was carried out.
 struct Completed<'a> {
@@ -96,6 +95,9 @@ pub struct Machine<S> {
     events: Events,
     /// The entry at hand.
     applying: Index,
+    /// What the entries of the current batch have spent of their budgets.
+    effort: u64,
+    read_budget: Budget,
     is_new: bool,
     has_failed: bool,
 }
@@ -145,6 +147,8 @@ impl<S: Store> Machine<S> {
             expired: 0,
             events: Events::default(),
             applying: Index(0),
+            effort: 0,
+            read_budget: Budget::STANDARD,
             is_new: level.is_none(),
             has_failed: false,
         })
@@ -210,12 +214,12 @@ impl<S: Store> Machine<S> {
         self
     }
 
-    /// Applies committed entries with one commit of the store, and appends an outcome for each
+    /// Applies committed entries, as a rule with one commit of the store, and appends an outcome for each
     /// write. `None` is an entry without a command (no-op, membership). Entries follow one another
     /// without a gap; the first follows [`Machine::applied`].
     ///
     /// # Errors
-    /// [`MachineError`]: nothing was committed, or it is unknown what was; no outcome counts, and
+    /// [`MachineError`]: it is unknown what was committed; no outcome counts, and
     /// the machine refuses everything from then on.
     pub fn apply(
         &mut self,
@@ -223,7 +227,36 @@ impl<S: Store> Machine<S> {
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         self.effective_scripts.clear();
-        let Some((last, _)) = entries.last() else { return Ok(()) };
+        let (known, mut done) = (outcomes.len(), 0);
+        while done < entries.len() {
+            let applied = self.apply_batch(&entries[done..], outcomes);
+            done += applied.inspect_err(|_| outcomes.truncate(known))?;
+        }
+        Ok(())
+    }
+
+    /// Applies as many of the entries as fit into one commit, at least one, and returns their number. A
+    /// driver can then deliver the outcomes and serve other groups before it goes on.
+    ///
+    /// # Errors
+    /// As [`Machine::apply`].
+    pub fn apply_prefix(
+        &mut self,
+        entries: &[(LogId, Option<Bytes>)],
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<usize, MachineError> {
+        self.effective_scripts.clear();
+        self.apply_batch(entries, outcomes)
+    }
+
+    fn apply_batch(
+        &mut self,
+        entries: &[(LogId, Option<Bytes>)],
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<usize, MachineError> {
+        if entries.is_empty() {
+            return Ok(0);
+        }
         let known = outcomes.len();
         let most = litter::PER_COMMIT + litter::PER_ENTRY * entries.len();
         self.guard(|machine| {
@@ -236,10 +269,15 @@ impl<S: Store> Machine<S> {
                 machine.count_due_rows(counts::PER_COMMIT)?;
                 machine.count_sizes(counts::PER_COMMIT)?;
             }
-            machine.run(entries, outcomes)?;
-            machine.commit(time, *last)
+            let count = machine.run(entries, outcomes)?;
+            machine.commit(time, entries[count - 1].0).map(|()| count)
         })
         .inspect_err(|_| outcomes.truncate(known))
+    }
+
+    /// Raises the budget of reads so that replies of `bytes` on the wire fit. Writes are not affected.
+    pub fn allow_read_replies(&mut self, bytes: usize) {
+        self.read_budget = Budget::of_reads(bytes);
     }
 
     /// Whether [`Machine::apply`] leaves the rows that do not count any more to [`Machine::tidy`]: for
@@ -296,7 +334,8 @@ impl<S: Store> Machine<S> {
             let first = attempts.iter().filter_map(|attempt| attempt.keys().first().copied());
             first.for_each(|key| self.awaited.watch(key));
         }
-        let view = self.view(clock);
+        let usage = Usage::new(self.read_budget, Scope::Query);
+        let view = View { meter: usage.meter(), ..self.view(clock) };
         let lookups = self.queried.counts();
         let reply = read.execute(&view);
         match view.failed.take().or_else(|| self.page_failure()) {
@@ -340,6 +379,7 @@ impl<S: Store> Machine<S> {
             store: &self.store,
             tables: &self.tables,
             level: self.level,
+            meter: Meter::UNLIMITED,
             next_due: self.next_due,
             steward: self.steward.as_deref(),
             clock,
@@ -487,9 +527,13 @@ impl<S: Store> Machine<S> {
         &mut self,
         entries: &[(LogId, Option<Bytes>)],
         outcomes: &mut Vec<Outcome>,
-    ) -> Result<(), MachineError> {
+    ) -> Result<usize, MachineError> {
         let mut applied = self.store.applied().index;
-        for (id, payload) in entries {
+        self.effort = 0;
+        for (count, (id, payload)) in entries.iter().enumerate() {
+            if count > 0 && self.overlay.bytes_put().max(self.effort) > BATCH_EFFORT_MAX {
+                return Ok(count);
+            }
             if id.index != applied.next() {
                 return Err(MachineError::Order { applied, found: id.index });
             }
@@ -498,7 +542,7 @@ impl<S: Store> Machine<S> {
                 self.run_one(applied, payload, outcomes)?;
             }
         }
-        Ok(())
+        Ok(entries.len())
     }
 
     fn run_one(
@@ -528,7 +572,7 @@ impl<S: Store> Machine<S> {
             Body::Write(request) => {
                 self.batch().expire(expiry::PER_WRITE)?;
                 let WriteRequest { client, seq, slot, .. } = request;
-                let verdict = self.write(index, request)?;
+                let verdict = self.write(index, request, Proposal::budget(payload))?;
                 outcomes.push(Outcome { client, seq, slot, index, verdict });
                 Ok(())
             }
@@ -601,7 +645,12 @@ impl<S: Store> Machine<S> {
     }
 
     /// Rules "exactly once" and "connection order", in their order.
-    fn write(&mut self, index: Index, request: WriteRequest) -> Result<Verdict, MachineError> {
+    fn write(
+        &mut self,
+        index: Index,
+        request: WriteRequest,
+        budget: Option<Budget>,
+    ) -> Result<Verdict, MachineError> {
         if let Some(Closed { slot, gate }) = self.closed(index, &request)? {
             self.joints.counts.conflicts += u64::from(self.joints.has_keys_of(slot));
             return Ok(Verdict::Closed { slot, gate });
@@ -629,7 +678,7 @@ impl<S: Store> Machine<S> {
             rose = None;
         }
         self.awaited.by = Some(id);
-        let reply = self.execute(write);
+        let reply = self.execute(write, budget);
         self.awaited.by = None;
         let reply = reply?;
         if planted(Plant::PopWithoutRecord) && matches!(reply, Reply::Bulk(_) | Reply::Array(_)) {
@@ -685,7 +734,10 @@ impl<S: Store> Machine<S> {
         let Completed { seq, slot, deadline, digest, reply } = done;
         let kept = Kept::of(reply, &mut self.scratch);
         if matches!(kept, Kept::Row(_)) {
-            let row = Bytes::copy_from_slice(&self.scratch);
+            let row = match self.scratch.len() {
+                ..SCRATCH_BYTES_MAX => Bytes::copy_from_slice(&self.scratch),
+                _ => std::mem::take(&mut self.scratch).into(),
+            };
             self.overlay.put(layout::reply(id, seq, slot), row);
         }
         let record = Record { seq, deadline, digest, reply: kept, slot };
@@ -697,21 +749,18 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    fn execute(&mut self, write: Write) -> Result<Reply, MachineError> {
-        if let Some(text) = refused_key(&write) {
-            return Ok(Reply::Error(text.into()));
+    fn execute(&mut self, write: Write, budget: Option<Budget>) -> Result<Reply, MachineError> {
+        if let Some(refusal) = refusal_at_apply(&write, self.level) {
+            return Ok(refusal);
         }
         if let Write::Steward { call } = &write {
             return self.call_steward(self.applying, call);
         }
         if let Write::Joint { step } = write {
-            return self.joint_step(*step, self.tables.log_time);
+            return self.joint_step(*step, self.tables.log_time, budget);
         }
-        let mut batch = self.batch();
-        let reply = write.execute(&mut batch);
-        if let Some(error) = batch.failed.take() {
-            return Err(error);
-        }
+        let reply = self.within_budget(budget, &write, |batch| write.execute(batch))?;
+        let reply = reply.unwrap_or_else(std::convert::identity);
         if write.leaves_litter() {
             self.litter.note_flush(&self.tables);
         }
@@ -748,6 +797,7 @@ impl<S: Store> Machine<S> {
             steward: self.steward.as_deref(),
             ledger: &mut self.ledger,
             level: self.level,
+            meter: Meter::UNLIMITED,
             index: self.applying,
             now,
             last_read: &self.last_read,
@@ -803,22 +853,11 @@ fn decode_command(index: Index, command: &Bytes) -> Result<Write, MachineError> 
     })
 }
 
+/// A larger reply takes the scratch buffer along, instead of being copied out of it.
+const SCRATCH_BYTES_MAX: usize = 1 << 20;
+
 /// Rows that [`Machine::tidy`] deletes at once: a few milliseconds.
 const TIDY_ROWS: usize = 1024;
-
-/// Why a key cannot be: no engine could hold it, or it is kept for pages. Front doors refuse a command with a key
-/// that is too long; should one be in the log all the same, it must not stop every replica.
-fn refused_key(write: &Write) -> Option<String> {
-    let (mut longest, mut is_of_page) = (0, false);
-    write.each_key(&mut |key| {
-        longest = longest.max(key.len());
-        is_of_page |= PageKey::is_one(key);
-    });
-    if longest > KEY_BYTES_MAX {
-        return Some(format!("ERR a key of {longest} bytes is longer than {KEY_BYTES_MAX}"));
-    }
-    is_of_page.then(|| "ERR keys that begin with these bytes are reserved".to_owned())
-}
 
 /// The level of the state in the store; `None` if the store is empty.
 fn stored_level<S: Store>(store: &S) -> Result<Option<Level>, MachineError> {

@@ -41,34 +41,103 @@ pub(crate) struct Overlay {
     rows: BTreeMap<Bytes, Option<Row>>,
     /// Rows of collections whose pages were not all written since they changed.
     behind: BTreeSet<Bytes>,
+    /// The state at the savepoint of each row that has changed since, while there is a savepoint.
+    undo: Option<BTreeMap<Bytes, Saved>>,
+    /// Whether [`Overlay::lend`] saves the row, at the price of a copy instead of an in-place update.
+    saves_lent: bool,
+    /// Bytes of all rows that were put since the last commit.
+    bytes_put: u64,
+}
+
+/// A row as of the savepoint.
+#[derive(Debug)]
+struct Saved {
+    /// `None`: the overlay did not have it.
+    change: Option<Option<Row>>,
+    was_behind: bool,
 }
 
 impl Overlay {
     pub(crate) fn put(&mut self, key: Bytes, row: impl Into<Row>) {
-        self.rows.insert(key, Some(row.into()));
+        self.set(key, Some(row.into()));
     }
 
     pub(crate) fn delete(&mut self, key: Bytes) {
-        self.rows.insert(key, None);
+        self.set(key, None);
+    }
+
+    fn set(&mut self, key: Bytes, row: Option<Row>) {
+        self.save(&key);
+        self.bytes_put += (key.len() + row.as_ref().map_or(0, Row::weight)) as u64;
+        self.rows.insert(key, row);
     }
 
     /// The same for a collection, of which some pages are to be written later.
     pub(crate) fn put_behind(&mut self, key: Bytes, row: Row) {
-        if !self.behind.contains(&key) {
-            self.behind.insert(key.clone());
-        }
-        self.put(key, row);
+        self.put(key.clone(), row);
+        self.behind.insert(key);
     }
 
     /// Takes out the row of a large collection, which the caller puts back: so nobody else has the collection
     /// meanwhile.
     pub(crate) fn lend(&mut self, key: &[u8]) -> Option<Row> {
+        if self.saves_lent
+            && let Some((key, _)) = self.rows.get_key_value(key)
+        {
+            self.save(&key.clone());
+        }
         self.rows.get_mut(key)?.take_if(|row| matches!(row, Row::Held(_)))
+    }
+
+    /// Sets a savepoint. Without `saves_lent`, it cannot be rolled back to after [`Overlay::lend`].
+    pub(crate) fn begin(&mut self, saves_lent: bool) {
+        (self.undo, self.saves_lent) = (Some(BTreeMap::new()), saves_lent);
+    }
+
+    /// Drops the savepoint, and keeps the changes.
+    pub(crate) fn release(&mut self) {
+        (self.undo, self.saves_lent) = (None, false);
+    }
+
+    /// Undoes the changes since the savepoint, and drops it.
+    pub(crate) fn roll_back(&mut self) {
+        for (key, Saved { change, was_behind }) in self.undo.take().into_iter().flatten() {
+            match was_behind {
+                true => self.behind.insert(key.clone()),
+                false => self.behind.remove(&key),
+            };
+            match change {
+                Some(change) => self.rows.insert(key, change),
+                None => self.rows.remove(&key),
+            };
+        }
+        self.release();
+    }
+
+    /// Returns the length of the longest row key that has changed since the savepoint.
+    pub(crate) fn longest_key_changed(&self) -> usize {
+        self.undo.iter().flat_map(BTreeMap::keys).map(Bytes::len).max().unwrap_or(0)
+    }
+
+    /// Returns the bytes of all rows that were put since the last commit, replaced ones included.
+    pub(crate) fn bytes_put(&self) -> u64 {
+        self.bytes_put
+    }
+
+    fn save(&mut self, key: &Bytes) {
+        if let Some(undo) = &mut self.undo {
+            undo.entry(key.clone()).or_insert_with(|| Saved {
+                change: self.rows.get(key).cloned(),
+                was_behind: self.behind.contains(key),
+            });
+        }
     }
 
     /// Writes the pages of a collection that were to be written later. `key` is that of its row.
     pub(crate) fn write_pages(&mut self, key: &[u8]) -> Result<(), BadBytes> {
-        let Some(key) = self.behind.take(key) else { return Ok(()) };
+        let Some(key) = self.behind.get(key).cloned() else { return Ok(()) };
+        self.save(&key);
+        self.behind.remove(&key);
         let (slot, incarnation, _) = layout::read_data_key(&key)?;
         let Some(Some(row)) = self.rows.get_mut(&key) else { return Ok(()) };
         let life = row.header()?.home.map_or(0, |home| home.life);
@@ -76,7 +145,7 @@ impl Overlay {
         row.write_pages(&mut |page, change| pages.push((page, change.node)));
         for (page, node) in pages {
             let place = layout::page(PageKey { slot, life, page }, incarnation);
-            self.rows.insert(Bytes::copy_from_slice(&place), node.map(Row::Page));
+            self.set(Bytes::copy_from_slice(&place), node.map(Row::Page));
         }
         Ok(())
     }
@@ -107,7 +176,8 @@ impl Overlay {
 
     /// Hands all changes over, in order. All pages must have been written.
     pub(crate) fn drain_into(&mut self, batch: &mut WriteSet) {
-        debug_assert!(self.behind.is_empty());
+        debug_assert!(self.behind.is_empty() && self.undo.is_none());
+        self.bytes_put = 0;
         batch.extend(core::mem::take(&mut self.rows));
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_types::{Level, LogTime, Seq};
 
 use crate::Rehearsed;
+use crate::budget::Budget;
 use crate::bytes_in::{BadBytes, Cursor};
 use crate::check::Check;
 use crate::command::codec::{Field, take_whole};
@@ -14,6 +15,8 @@ use crate::write_request::WriteRequest;
 
 /// Version byte that every proposal begins with.
 const VERSION: u8 = 1;
+/// The version of a write that ends with its [`Budget`]. Everything else keeps its offset.
+const BUDGETED: u8 = 2;
 const TICK: u8 = 0;
 const WRITE: u8 = 1;
 const SLOTS: u8 = 2;
@@ -136,10 +139,19 @@ impl Proposal {
     /// # Errors
     /// [`BadBytes`] for an unknown version or kind, a short buffer, or numbers out of range.
     pub fn decode(bytes: &Bytes) -> Result<Self, BadBytes> {
+        match Self::budget(bytes) {
+            Some(_) => {
+                Self::decode_as(BUDGETED, &bytes.slice(..bytes.len() - Budget::ENCODED_BYTES))
+            }
+            None => Self::decode_as(VERSION, bytes),
+        }
+    }
+
+    fn decode_as(expected: u8, bytes: &Bytes) -> Result<Self, BadBytes> {
         let mut cursor = Cursor::new(bytes);
         let version = cursor.u8()?;
-        if version != VERSION {
-            return Err(BadBytes::version("proposal", version, VERSION));
+        if version != expected {
+            return Err(BadBytes::version("proposal", version, BUDGETED));
         }
         let kind = cursor.u8()?;
         let stamp = LogTime(cursor.u64()?);
@@ -159,6 +171,29 @@ impl Proposal {
         Ok(Self { stamp, body })
     }
 
+    /// Returns a copy of an encoded proposal for the log of a group with cluster version `level`. From
+    /// version 3 on, a write gets this release's budget of memory and work.
+    pub fn for_log(encoded: &[u8], level: Level) -> Vec<u8> {
+        let mut logged = Vec::with_capacity(encoded.len() + Budget::ENCODED_BYTES);
+        logged.extend_from_slice(encoded);
+        if level >= Level::THIRD && encoded.starts_with(&[VERSION, WRITE]) {
+            logged[0] = BUDGETED;
+            logged.extend(Budget::STANDARD.to_bytes());
+        }
+        logged
+    }
+
+    /// Returns whether an encoded proposal is a write with a budget, which needs cluster version 3.
+    pub fn has_budget(encoded: &[u8]) -> bool {
+        Self::budget(encoded).is_some()
+    }
+
+    /// Returns the budget of an encoded write, if it has one.
+    pub(crate) fn budget(encoded: &[u8]) -> Option<Budget> {
+        let trailer = encoded.strip_prefix(&[BUDGETED, WRITE])?.last_chunk()?;
+        Some(Budget::from_bytes(*trailer))
+    }
+
     /// Whether an encoded proposal has the replicas compared: that reads a part of the state.
     pub fn is_check(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&CHECK)
@@ -174,7 +209,10 @@ impl Proposal {
     pub(crate) fn long_write(encoded: &Bytes) -> Option<Write> {
         let command = encoded.get(COMMAND..).filter(|_| encoded.get(1) == Some(&WRITE))?;
         // What is wrong with an entry shows when it is applied.
-        Write::may_take_long(command).then(|| Write::decode(&encoded.slice(COMMAND..)).ok())?
+        match Write::may_take_long(command).then(|| Self::decode(encoded).ok())??.body {
+            Body::Write(request) => Write::decode(&request.command).ok(),
+            _ => None,
+        }
     }
 
     /// The level to which an encoded proposal raises the group, if it does.
@@ -333,6 +371,19 @@ mod tests {
     }
 
     #[test]
+    fn only_writes_of_version_3_get_a_budget() {
+        let write = Proposal::write(LogTime(9), request());
+        let encoded = write.to_bytes();
+        assert_eq!(Proposal::for_log(&encoded, Level::SECOND), encoded);
+        let logged = Bytes::from(Proposal::for_log(&encoded, Level::THIRD));
+        assert_eq!(Proposal::budget(&logged), Some(Budget::STANDARD));
+        assert_eq!(Proposal::decode(&logged).unwrap(), write);
+        assert_eq!(Proposal::for_log(&logged, Level::THIRD), logged);
+        let tick = Proposal::tick(LogTime(1)).to_bytes();
+        assert_eq!(Proposal::for_log(&tick, Level::THIRD), tick);
+    }
+
+    #[test]
     fn restamping_changes_only_the_stamp() {
         let mut bytes = Proposal::write(LogTime(9), request()).to_bytes().to_vec();
         Proposal::restamp(&mut bytes, LogTime(77)).unwrap();
@@ -347,7 +398,7 @@ mod tests {
         for end in 0..whole.len() - request().command.len() {
             assert!(Proposal::decode(&whole.slice(..end)).is_err(), "cut at {end}");
         }
-        for (at, byte) in [(0, 2), (1, 9)] {
+        for (at, byte) in [(0, 3), (1, 9)] {
             let mut bytes = whole.to_vec();
             bytes[at] = byte;
             assert!(Proposal::decode(&bytes.into()).is_err(), "byte {at}");

@@ -19,13 +19,14 @@ use crate::scan::Walk;
 use crate::scripts;
 use crate::steward::first_unserved;
 use crate::uses::Uses;
-use crate::{Access, BadBytes, MachineError, Record, Row, Steward, Store, Used};
+use crate::{Access, BadBytes, MachineError, Meter, Record, Row, Steward, Store, Used};
 
 /// The state as of the last apply.
 pub(crate) struct View<'a, S> {
     pub(crate) store: &'a S,
     pub(crate) tables: &'a Tables,
     pub(crate) level: Level,
+    pub(crate) meter: Meter<'a>,
     pub(crate) next_due: u64,
     pub(crate) steward: Option<&'a dyn Steward>,
     /// The caller's clock.
@@ -105,6 +106,10 @@ impl<S: Store> Access for View<'_, S> {
         self.level
     }
 
+    fn meter(&self) -> Meter<'_> {
+        self.meter
+    }
+
     fn get(&self, key: &[u8]) -> Option<Record> {
         let place = ScanPosition::of(key);
         let (header, mut row) = self.row(place, key)?;
@@ -122,7 +127,7 @@ impl<S: Store> Access for View<'_, S> {
             self.store.unfolded(&self.row_key(place, key), &better);
             row = better;
         }
-        record(header, &row, now)
+        record(header, &row, now).filter(|record| self.meter.read(key, &record.value))
     }
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {

@@ -21,10 +21,12 @@ mod layer;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use bytes::Bytes;
 use kontiki_types::{Index, Level, LogTime, Slot, split_key};
 
+use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes};
 use crate::command::functions::{
     self, Fcall, Function, FunctionKill, FunctionLoad, FunctionRestore, FunctionStats,
     KeepLibraries, Library, Running,
@@ -32,8 +34,8 @@ use crate::command::functions::{
 use crate::command::scripts::{Eval, ExecScripts, KeepScript, Lacked, ScriptKill, ScriptLoad};
 use crate::command::{LASTING, Parsed, ScanPosition, Write, error};
 use crate::{
-    Access, AccessMut, BadBytes, Body, Decision, Proposal, Record, Rehearsed, Reply, Run, Value,
-    WriteRequest,
+    Access, AccessMut, BadBytes, Body, Decision, Meter, Proposal, Record, Rehearsed, Reply, Run,
+    Value, WriteRequest,
 };
 use layer::{Change, Layer, Seen};
 
@@ -50,6 +52,9 @@ pub trait Base {
 
 /// The reply to a command that needs memory in a full store.
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+/// Bytes of values that the read set keeps; of further keys it keeps the version.
+const CACHED_BYTES_MAX: usize = 16 << 20;
 
 /// What runs scripts.
 pub trait Interpreter {
@@ -186,6 +191,12 @@ pub struct Rehearsal<'a> {
     /// The answer to the one at hand, of which nothing is to take effect.
     cancelled: Option<Reply>,
     runs: Vec<Run>,
+    /// What the current write has spent of its budget. Replicas repeat its commands without one.
+    usage: Rc<Usage>,
+    /// What the earlier writes of the batch have spent.
+    effort: u64,
+    /// Bytes of the values in the read set.
+    cached_bytes: Cell<usize>,
     /// Whether a full store would have refused one of the accepted writes.
     needs_memory: bool,
     /// The same for the current write.
@@ -220,6 +231,9 @@ impl<'a> Rehearsal<'a> {
             spoiled: Cell::new(None),
             cancelled: None,
             runs: Vec::new(),
+            usage: Rc::new(Usage::new(Budget::STANDARD, Scope::Transaction)),
+            effort: 0,
+            cached_bytes: Cell::new(0),
             needs_memory: false,
             write_needs_memory: false,
             ignores_limit: false,
@@ -258,6 +272,10 @@ impl<'a> Rehearsal<'a> {
         bytes_max: usize,
     ) -> Result<usize, Spoiled> {
         self.said.clear();
+        if self.effort > BATCH_EFFORT_MAX {
+            return Err(Spoiled::NotAlone);
+        }
+        self.usage = Rc::new(Usage::new(Budget::STANDARD, Scope::Transaction));
         self.write_needs_memory = false;
         self.home = request.slot;
         let decision = match write {
@@ -277,11 +295,15 @@ impl<'a> Rehearsal<'a> {
             | (_, Some(ExecScripts { watched, commands })) => self.exec(watched, commands),
             _ => self.top_level(write),
         };
+        self.meter().transfer(|| {
+            let records = self.foreign.keys().filter_map(|key| self.changes.get(key).flatten());
+            records.map(|record| logical_bytes(&record.value)).sum()
+        });
         let mut commands = std::mem::take(&mut self.commands);
         let mut changes = std::mem::take(&mut self.changes);
         let lacked = std::mem::take(self.lacked.get_mut());
         let lacks = !lacked.keys.is_empty() || !lacked.scripts.is_empty();
-        let cancelled = self.cancelled.take();
+        let cancelled = self.cancelled.take().or_else(|| self.usage.refusal());
         if cancelled.is_some() {
             // That holds whatever it has read.
             *self.reads.get_mut() = layer::Reads::default();
@@ -315,6 +337,7 @@ impl<'a> Rehearsal<'a> {
             return Err(Spoiled::NotAlone);
         }
         self.needs_memory |= self.write_needs_memory;
+        self.effort = self.effort.saturating_add(self.usage.effort());
         self.runs.push(run);
         Ok(bytes)
     }
@@ -419,6 +442,13 @@ impl<'a> Rehearsal<'a> {
     /// As in Redis, a full store refuses only the first write command of a script. Once the script has written it
     /// may finish, so that a worker can pop a job and then update its counters.
     pub fn carry_out(&mut self, command: &Parsed) -> Reply {
+        let usage = Rc::clone(&self.usage);
+        usage.refusal().unwrap_or_else(|| {
+            usage.script_call(matches!(command, Parsed::Write(_)), || self.call(command))
+        })
+    }
+
+    fn call(&mut self, command: &Parsed) -> Reply {
         let write = match command {
             Parsed::Read(read) => return read.execute(self),
             Parsed::Write(write) => write,
@@ -447,7 +477,9 @@ impl<'a> Rehearsal<'a> {
 
     fn write(&mut self, write: &Write) -> Reply {
         if let Some(reply) = self.about_scripts(write) {
-            return reply;
+            // A transaction collects the replies of its scripts, too.
+            let meter = self.meter();
+            return meter.finish(meter.begin(true), reply);
         }
         let before = self.changes.count();
         let reply = write.execute(self);
@@ -556,6 +588,7 @@ impl<'a> Rehearsal<'a> {
             return Reply::NilArray;
         }
         let replies = commands.iter().map(|command| match command {
+            _ if self.meter().is_aborted() => Reply::Nil,
             Parsed::Read(read) => read.execute(self),
             Parsed::Write(write) => self.top_level(write),
         });
@@ -629,7 +662,15 @@ impl<'a> Rehearsal<'a> {
             record.iter().for_each(|record| record.value.read_all());
             Seen { version, record }
         })?;
-        self.reads.borrow_mut().keys.insert(Bytes::copy_from_slice(key), seen.clone());
+        // Strings and small collections are cheap to read again, and a script may go through any number.
+        let bytes = match seen.record.as_ref().map(|record| &record.value) {
+            Some(Value::String(bytes) | Value::Form(_, bytes)) => bytes.len(),
+            _ => 0,
+        };
+        self.cached_bytes.set(self.cached_bytes.get().saturating_add(bytes));
+        let is_cached = bytes == 0 || self.cached_bytes.get() <= CACHED_BYTES_MAX;
+        let kept = Seen { record: seen.record.clone().filter(|_| is_cached), ..seen };
+        self.reads.borrow_mut().keys.insert(Bytes::copy_from_slice(key), kept);
         Some(seen)
     }
 
@@ -677,6 +718,10 @@ impl Access for Rehearsal<'_> {
 
     fn level(&self) -> Level {
         self.look(|state| state.level()).unwrap_or_default()
+    }
+
+    fn meter(&self) -> Meter<'_> {
+        self.usage.meter()
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
@@ -770,6 +815,7 @@ impl Access for Rehearsal<'_> {
 
 impl AccessMut for Rehearsal<'_> {
     fn put_value(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
+        self.meter().write(key, &value);
         self.changes.set(key, Change::Put(Record { value, expires, version: 0 }));
     }
 
@@ -791,6 +837,7 @@ impl AccessMut for Rehearsal<'_> {
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
         if let Some(record) = self.get(key) {
+            self.meter().write(key, &record.value);
             self.changes.set(key, Change::Put(Record { expires, ..record }));
         }
     }

@@ -126,6 +126,9 @@ pub(crate) struct Slots {
     pub(crate) sizes: Option<Counted<u64>>,
     /// Whether databases other than 0 may have keys.
     pub(crate) has_databases: bool,
+    has_savepoint: bool,
+    /// The states that were replaced since the savepoint, oldest first.
+    undo: Vec<(Slot, SlotState)>,
 }
 
 impl Slots {
@@ -139,7 +142,34 @@ impl Slots {
             due_sums: DueSums::new(),
             sizes: None,
             has_databases: false,
+            has_savepoint: false,
+            undo: Vec::new(),
         }
+    }
+
+    /// Sets a savepoint.
+    pub(crate) fn begin(&mut self) {
+        self.has_savepoint = true;
+        self.due_sums.begin();
+        self.sizes.iter_mut().for_each(Counted::begin);
+    }
+
+    /// Drops the savepoint, and keeps the changes.
+    pub(crate) fn release(&mut self) {
+        self.has_savepoint = false;
+        self.undo.clear();
+        self.due_sums.release();
+        self.sizes.iter_mut().for_each(Counted::release);
+    }
+
+    /// Undoes the changes since the savepoint, and drops it.
+    pub(crate) fn roll_back(&mut self) {
+        self.has_savepoint = false;
+        while let Some((slot, state)) = self.undo.pop() {
+            self.restore(slot, state);
+        }
+        self.due_sums.roll_back();
+        self.sizes.iter_mut().for_each(Counted::roll_back);
     }
 
     /// Rows under live incarnations.
@@ -299,6 +329,9 @@ impl Slots {
         if chunk.changed & 1 << at == 0 {
             chunk.changed |= 1 << at;
             self.changed.push(slot);
+        }
+        if self.has_savepoint && self.undo.last().is_none_or(|(last, _)| *last != slot) {
+            self.undo.push((slot, chunk.states[at]));
         }
         &mut chunk.states[at]
     }

@@ -35,6 +35,13 @@ pub fn split_key(kept: &[u8]) -> (u8, &[u8]) {
     }
 }
 
+/// Returns whether a client's key is reserved: stored as it is, it would alias a key of another database,
+/// a system key, a page of a collection, or a cursor into one.
+pub fn is_reserved(key: &[u8]) -> bool {
+    const LAST_RESERVED: u8 = SYSTEM_DATABASE + 2;
+    matches!(key.strip_prefix(&MARK), Some([1..=LAST_RESERVED, ..]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,7 +15,7 @@ pub mod plant;
 mod slot;
 mod time;
 
-pub use database::{DATABASES, SYSTEM_DATABASE, key_in, split_key};
+pub use database::{DATABASES, SYSTEM_DATABASE, is_reserved, key_in, split_key};
 pub use group_map::GroupMap;
 pub use ids::{
     ClientId, Epoch, GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Seq, Term,

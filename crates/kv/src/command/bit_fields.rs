@@ -204,6 +204,7 @@ impl WriteCommand for BitField {
         let bits = writes.map(|op| op.offset + u64::from(op.integer.bits())).max().unwrap_or(0);
         // The parser bounds the offset by the longest value.
         let mut value = padded(&before, bits.div_ceil(8) as usize);
+        state.meter().scan(key, value.len() as u64 / 16)?;
         let has_grown = value.len() > before.len();
         let mut is_told = false;
         let mut replies = Vec::with_capacity(ops.len());

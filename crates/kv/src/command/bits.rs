@@ -139,6 +139,16 @@ struct Part {
     last_mask: u8,
 }
 
+impl Part {
+    /// Returns the steps of the budget that a pass over the part takes.
+    fn steps(&self) -> u64 {
+        (self.last - self.first) as u64 / BYTES_PER_STEP
+    }
+}
+
+/// Bytes that a bitwise operation goes through in one step of the budget.
+const BYTES_PER_STEP: u64 = 2;
+
 fn part(range: Option<BitRange>, length: usize) -> Option<Part> {
     let range = range.unwrap_or(BitRange { start: 0, end: -1, unit: BitUnit::Byte });
     match range.unit {
@@ -179,7 +189,9 @@ impl ReadCommand for BitCount {
         if range.is_some_and(|range| range.start < 0 && range.end < 0 && range.start > range.end) {
             return Ok(Reply::Integer(0));
         }
-        let count = part(*range, record.value.len()).map_or(0, |part| {
+        let part = part(*range, record.value.len());
+        state.meter().scan(key, part.as_ref().map_or(0, Part::steps))?;
+        let count = part.map_or(0, |part| {
             let bytes = &record.value[part.first..=part.last];
             let ones: u64 = bytes.iter().map(|byte| u64::from(byte.count_ones())).sum();
             let outside = (bytes[0] & !part.first_mask).count_ones()
@@ -254,6 +266,8 @@ impl ReadCommand for BitPos {
             }
             (hits != 0).then(|| at * 8 + hits.leading_zeros() as usize)
         });
+        let last = found.map_or(part.last, |position| position / 8);
+        state.meter().scan(key, Part { last, ..part }.steps())?;
         Ok(match found {
             Some(position) => length(position),
             None if *bit || *bounded => NOWHERE,
@@ -327,23 +341,22 @@ tagged!(BitOperation, "bit operation", { 0 => And {} 1 => Or {} 2 => Xor {} 3 =>
 impl WriteCommand for BitOp {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { operation, to, from } = self;
-        let operands = from.iter().map(|key| {
-            let record = look_up_string(state, key)?;
-            Ok(record.map_or(Bytes::new(), |record| record.value))
-        });
-        let operands = operands.collect::<Result<Vec<_>, Reply>>()?;
-        let longest = operands.iter().map(Bytes::len).max().unwrap_or(0);
+        // Charge everything first: a refusal is then quick, and only one operand is held at a time.
+        let mut longest = 0;
+        for key in from {
+            longest = longest.max(look_up_string(state, key)?.map_or(0, |one| one.value.len()));
+            state.meter().scan(key, longest as u64 / (4 * BYTES_PER_STEP))?;
+        }
         if longest == 0 {
             state.delete(to);
             return Ok(Reply::Integer(0));
         }
-        let Some((first, others)) = operands.split_first() else { return Ok(Reply::Integer(0)) };
-        let mut result = padded(first, longest);
+        let mut result = padded(&value_and_expiry(state, &from[0])?.0, longest);
         if *operation == BitOperation::Not {
             result.iter_mut().for_each(|byte| *byte = !*byte);
         }
-        for operand in others {
-            combine(*operation, &mut result, operand);
+        for key in &from[1..] {
+            combine(*operation, &mut result, &value_and_expiry(state, key)?.0);
         }
         state.put(to, result.into(), None);
         state.tell(EventClass::String, "set", to);

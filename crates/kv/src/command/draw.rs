@@ -8,9 +8,10 @@ use bytes::Bytes;
 
 use super::args::{Args, integer, is};
 use super::codec::fields;
-use super::error;
-use crate::Reply;
+use super::{FEW, LARGE, error};
+use crate::budget::ELEMENT_STEPS;
 use crate::hash::hash64;
+use crate::{Meter, Reply};
 
 /// How many elements to draw.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,6 +42,16 @@ impl Draw {
             count => Ok(Self { count, seed }),
         }
     }
+
+    /// Returns [`ReadCommand::long_from`](super::ReadCommand::long_from) for a read that draws.
+    pub(super) fn long_from(&self) -> usize {
+        match self.count {
+            // With repetition, a tiny collection gives a long reply.
+            Some(count) if count < -(FEW as i64) => 0,
+            Some(count) if count > FEW as i64 => LARGE,
+            _ => usize::MAX,
+        }
+    }
 }
 
 /// Reads the options of a command whose key may be followed by a count, and that by `word`: whether each
@@ -58,8 +69,24 @@ pub(super) fn draw_options(args: &Args<'_>, word: &str) -> Result<(Draw, bool), 
 /// Elements that a command draws with repetition, at most: the reply to a few bytes could fill any memory.
 const REPEATED_MAX: i64 = 1 << 20;
 
+/// Draws from the `len` elements of `key`, and charges the lookups.
+pub(super) fn charged_draw(
+    meter: Meter<'_>,
+    key: &[u8],
+    how: &Draw,
+    len: usize,
+) -> Result<Vec<usize>, Reply> {
+    let drawn = match how.count {
+        Some(count @ ..0) if len > 0 => count.unsigned_abs(),
+        count => count.map_or(1, i64::unsigned_abs).min(len as u64),
+    };
+    meter.hold(drawn * size_of::<usize>() as u64)?;
+    meter.scan(key, drawn * ELEMENT_STEPS)?;
+    Ok(draw(how, len))
+}
+
 /// Numbers of the elements drawn, of `len` that there are.
-pub(super) fn draw(draw: &Draw, len: usize) -> Vec<usize> {
+fn draw(draw: &Draw, len: usize) -> Vec<usize> {
     if len == 0 {
         return Vec::new();
     }

@@ -8,6 +8,7 @@ use super::declare::{LARGE, ReadCommand, WriteCommand, command};
 use super::entry::{Category, Entry, Flag, Group, KeySpec};
 use super::keys::put_anew;
 use super::{MAX_VALUE_BYTES, Parsed, Read, error};
+use crate::budget::logical_bytes;
 use crate::rdb::Decoded;
 use crate::{Access, AccessMut, EventClass, Kind, Record, Reply, Value, rdb};
 
@@ -30,6 +31,7 @@ command! {
 impl ReadCommand for Dump {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let Some(record) = state.look_up(&self.key) else { return Ok(Reply::Nil) };
+        state.meter().hold(logical_bytes(&record.value))?;
         Ok(rdb::dump(&record.value).map_or_else(
             |damage| {
                 state.is_damaged(damage);

@@ -15,6 +15,7 @@ use super::codec::fields;
 use super::error;
 use super::joint::{Carried, whole, written_bytes};
 use super::slots::{SlotRanges, list, ranges, split};
+use crate::budget::{ELEMENT_STEPS, logical_bytes};
 use crate::{Access, AccessMut, BadBytes, Kind, Record, Reply};
 
 /// What the names of the reserved keys begin with. The number follows, and decides the slot.
@@ -67,6 +68,28 @@ impl Share {
 
     pub(crate) fn read(carried: &Carried) -> Result<Self, BadBytes> {
         whole(&carried.form)
+    }
+
+    /// Charges the memory that [`Share::exchange`] needs: it holds every value of both databases.
+    pub(crate) fn charge(&self, state: &dyn Access, databases: Databases) -> Result<(), Reply> {
+        if databases[0] == databases[1] || self.keys > KEYS_MAX || !state.meter().is_charged() {
+            return Ok(());
+        }
+        let mut charged = Ok(());
+        for database in databases {
+            for &(first, last) in &self.slots {
+                within(state, database, |state| {
+                    list(state, first, last, &mut |key| {
+                        let value =
+                            state.get(&key).map_or(0, |record| logical_bytes(&record.value));
+                        charged = state.meter().hold(key.len() as u64 + value);
+                        charged.is_ok()
+                    });
+                });
+                charged.clone()?;
+            }
+        }
+        state.meter().work(self.keys.saturating_mul(ELEMENT_STEPS))
     }
 
     /// Exchanges the keys of these slots.

@@ -9,12 +9,21 @@ use kontiki_types::plant::{Plant, planted};
 use super::joint::{Carried, Values};
 use super::parsed::{Parsed, Read, Write};
 use super::{blocking, error, slots};
+use crate::budget::logical_bytes;
 use crate::{Access, AccessMut, EventClass, Kind, Record, Reply, Value};
 
 impl Write {
     /// Runs the command at apply and answers it. An error reply means that nothing was changed, but
     /// for a transaction, whose commands fail one by one.
+    ///
+    /// If the state's budget is exceeded, the caller must roll back what was changed.
     pub fn execute(&self, state: &mut dyn AccessMut) -> Reply {
+        let mark = state.meter().begin(true);
+        let reply = self.dispatch(state);
+        state.meter().finish(mark, reply)
+    }
+
+    fn dispatch(&self, state: &mut dyn AccessMut) -> Reply {
         match self {
             Self::Data(command) => {
                 let told = state.told();
@@ -47,6 +56,13 @@ impl Write {
 impl Read {
     /// Runs the command on a state and answers it.
     pub fn execute(&self, state: &dyn Access) -> Reply {
+        let meter = state.meter();
+        let mark = meter.begin(false);
+        let reply = if meter.is_exceeded() { Reply::Nil } else { self.dispatch(state) };
+        meter.finish(mark, reply)
+    }
+
+    fn dispatch(&self, state: &dyn Access) -> Reply {
         match self {
             Self::Data(command) => command.execute(state).unwrap_or_else(identity),
             Self::Answer(reply) => reply.clone(),
@@ -70,7 +86,7 @@ impl Read {
             },
             Self::CountSlots { slots } => slots::count(state, slots),
             Self::KeysOfSlots { slots, pattern, limit } => {
-                slots::keys(state, slots, pattern.as_deref(), *limit)
+                slots::keys(state, slots, pattern.as_deref(), *limit).unwrap_or_else(identity)
             }
             Self::Versions { keys } => versions(state, keys.iter()),
             Self::Dated { reads, .. } => {
@@ -86,8 +102,7 @@ impl Read {
                 ])
             }
             Self::Values { keys } => {
-                let carried = |key: &Bytes| state.look_up(key).as_ref().map(Carried::of);
-                Values(keys.iter().map(carried).collect()).reply()
+                values(state, keys).map_or_else(identity, |values| values.reply())
             }
             Self::Ready { attempts, .. } => blocking::ready(state, attempts),
             Self::Begin { reads } => blocking::begin(state, reads),
@@ -135,11 +150,26 @@ fn transaction(state: &mut dyn AccessMut, compare: &[(Bytes, u64)], commands: &[
 }
 
 fn run(state: &mut dyn AccessMut, commands: &[Parsed]) -> Reply {
-    let replies = commands.iter().map(|command| match command {
-        Parsed::Read(read) => read.execute(state),
-        Parsed::Write(write) => write.execute(state),
-    });
-    Reply::Array(replies.collect())
+    let mut replies = Vec::with_capacity(commands.len());
+    for command in commands {
+        replies.push(match command {
+            Parsed::Read(read) => read.execute(state),
+            Parsed::Write(write) => write.execute(state),
+        });
+        if state.meter().is_aborted() {
+            break;
+        }
+    }
+    Reply::Array(replies)
+}
+
+fn values(state: &dyn Access, keys: &[Bytes]) -> Result<Values, Reply> {
+    let carried = |key: &Bytes| {
+        let Some(record) = state.look_up(key) else { return Ok(None) };
+        state.meter().hold(logical_bytes(&record.value))?;
+        Ok(Some(Carried::of(&record)))
+    };
+    keys.iter().map(carried).collect::<Result<_, _>>().map(Values)
 }
 
 fn put_if_version(state: &mut dyn AccessMut, key: &[u8], value: &Bytes, version: u64) -> Reply {

@@ -7,51 +7,79 @@
 //! Takes at most pattern × text steps: after a mismatch only the last `*` takes one byte more,
 //! since whatever an earlier one could reach, the last one can too.
 
+use crate::{Meter, Reply};
+
+/// Steps of the budget that one pattern byte takes.
+const STEPS_PER_BYTE: u64 = 4;
+
+/// Pattern bytes that are examined between two charges.
+const BYTES_PER_CHARGE: usize = 1 << 12;
+
 /// Whether all of `text` matches `pattern`.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
+    matches_within(Meter::UNLIMITED, pattern, text) == Ok(true)
+}
+
+/// Matches as [`matches`] does, and charges the work beyond a few passes over the text.
+fn matches_within(meter: Meter<'_>, pattern: &[u8], text: &[u8]) -> Result<bool, Reply> {
+    let (mut examined, mut paid) = (0, 4 * text.len() + 256);
+    let mut charge = |bytes: usize| {
+        examined += bytes;
+        if examined <= paid {
+            return Ok(());
+        }
+        let more = (examined - paid).next_multiple_of(BYTES_PER_CHARGE.min(paid));
+        paid += more;
+        meter.work(more as u64 * STEPS_PER_BYTE)
+    };
     let (mut at, mut seen) = (0, 0);
     // After the last star: where the pattern goes on, and from where in the text it was tried.
     let mut star: Option<(usize, usize)> = None;
     loop {
         if pattern.get(at) == Some(&b'*') {
+            charge(1)?;
             at += 1;
             if at == pattern.len() {
-                return true;
+                return Ok(true);
             }
             star = Some((at, seen));
             continue;
         }
-        let step = match text.get(seen) {
-            Some(&byte) => matches_one(&pattern[at..], byte),
-            None if at == pattern.len() => return true,
-            None => return false,
-        };
-        match (step, &mut star) {
-            (Some(width), _) => {
-                at += width;
-                seen += 1;
-            }
-            (None, Some((after, tried))) => {
+        let Some(&byte) = text.get(seen) else { return Ok(at == pattern.len()) };
+        let (is_match, width) = matches_one(&pattern[at..], byte);
+        charge(width.max(1))?;
+        match &mut star {
+            _ if is_match => (at, seen) = (at + width, seen + 1),
+            Some((after, tried)) => {
                 *tried += 1;
                 (at, seen) = (*after, *tried);
             }
-            (None, None) => return false,
+            None => return Ok(false),
         }
     }
 }
 
-/// How many bytes of the pattern stand for `byte`; `None` if it does not match.
-fn matches_one(pattern: &[u8], byte: u8) -> Option<usize> {
+/// Returns whether the pattern's first item matches `byte`, and the length of that item.
+fn matches_one(pattern: &[u8], byte: u8) -> (bool, usize) {
     match *pattern {
-        [] => None,
-        [b'?', ..] => Some(1),
+        [] => (false, 0),
+        [b'?', ..] => (true, 1),
         [b'[', ref set @ ..] => {
             let (found, width) = matches_set(set, byte);
-            found.then_some(1 + width)
+            (found, 1 + width)
         }
-        [b'\\', escaped, ..] => (escaped == byte).then_some(2),
-        [literal, ..] => (literal == byte).then_some(1),
+        [b'\\', escaped, ..] => (escaped == byte, 2),
+        [literal, ..] => (literal == byte, 1),
     }
+}
+
+/// Matches a command's optional pattern.
+pub(super) fn selects(
+    meter: Meter<'_>,
+    pattern: Option<&[u8]>,
+    text: &[u8],
+) -> Result<bool, Reply> {
+    pattern.map_or(Ok(true), |pattern| matches_within(meter, pattern, text))
 }
 
 /// Whether a set contains `byte`, and the length of the set with its bracket.

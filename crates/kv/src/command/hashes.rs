@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::args::{Args, fail};
 use super::codec::tagged;
 use super::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
-use super::draw::{Draw, draw, draw_options};
+use super::draw::{Draw, charged_draw, draw_options};
 use super::entry::{Category, Entry, Flag, Group, KeySpec};
 use super::strings::length;
 use super::typed::{bulk, collection, extend, keep, look_up};
@@ -171,7 +171,7 @@ impl ReadCommand for HMGet {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
         let value = |field: &Bytes| hash.0.get(field).map_or(Reply::Nil, bulk);
-        Ok(Reply::Array(self.fields.iter().map(value).collect()))
+        Ok(Reply::Array(state.meter().collect(self.fields.iter().map(value))?))
     }
 }
 
@@ -233,9 +233,9 @@ impl ReadCommand for HGetAll {
         let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
         let pairs = hash.0.iter().map(|(field, value)| (bulk(field), bulk(value)));
         Ok(match self.part {
-            HashPart::Pairs => Reply::Map(pairs.collect()),
-            HashPart::Fields => Reply::Array(pairs.map(|(field, _)| field).collect()),
-            HashPart::Values => Reply::Array(pairs.map(|(_, value)| value).collect()),
+            HashPart::Pairs => Reply::Map(state.meter().collect_pairs(pairs)?),
+            HashPart::Fields => Reply::Array(state.meter().collect(pairs.map(|(field, _)| field))?),
+            HashPart::Values => Reply::Array(state.meter().collect(pairs.map(|(_, value)| value))?),
         })
     }
 
@@ -410,11 +410,8 @@ command! {
 impl ReadCommand for HScan {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        Ok(walked(
-            &self.walk,
-            |cursor, count| hash.0.walk(cursor, count),
-            |value, found| found.push(bulk(value)),
-        ))
+        let step = |cursor, count| hash.0.walk(cursor, count);
+        walked(state.meter(), (&self.key, &self.walk), step, |value, found| found.push(bulk(value)))
     }
 }
 
@@ -445,14 +442,21 @@ fn random_field(args: &Args<'_>) -> Result<Parsed, Reply> {
 impl ReadCommand for HRandField {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        let places = draw(&self.draw, hash.0.len());
+        let places = charged_draw(state.meter(), &self.key, &self.draw, hash.0.len())?;
         let drawn = places.into_iter().filter_map(|at| hash.0.at(at));
         Ok(match (self.draw.count, self.with_values) {
             (None, _) => drawn.into_iter().next().map_or(Reply::Nil, |(field, _)| bulk(field)),
-            (Some(_), false) => Reply::Array(drawn.map(|(field, _)| bulk(field)).collect()),
+            (Some(_), false) => {
+                Reply::Array(state.meter().collect(drawn.map(|(field, _)| bulk(field)))?)
+            }
             (Some(_), true) => {
-                Reply::Pairs(drawn.map(|(field, value)| (bulk(field), bulk(value))).collect())
+                let pairs = drawn.map(|(field, value)| (bulk(field), bulk(value)));
+                Reply::Pairs(state.meter().collect_pairs(pairs)?)
             }
         })
+    }
+
+    fn long_from(&self) -> usize {
+        self.draw.long_from()
     }
 }

@@ -73,6 +73,7 @@ command! {
 impl ReadCommand for PfCount {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let log = |key| look_up_string(state, key)?.as_ref().map(read).transpose();
+        state.meter().work(self.keys.len() as u64 * MERGE_STEPS)?;
         if let [key] = &self.keys[..] {
             return Ok(number(log(key)?.map_or(0, |log| log.count())));
         }
@@ -85,6 +86,9 @@ impl ReadCommand for PfCount {
         Ok(number(estimate(&values)))
     }
 }
+
+/// Steps of the budget to go through the registers of one HyperLogLog.
+const MERGE_STEPS: u64 = 1 << 14;
 
 fn number(count: u64) -> Reply {
     Reply::Integer(i64::try_from(count).unwrap_or(i64::MAX))
@@ -100,11 +104,12 @@ const PFMERGE: Entry = Entry::new("pfmerge", -2, Group::HyperLogLog, "2.8.9")
 
 command! {
     /// PFMERGE.
-    write 172 since SECOND: PfMerge [to, keys] { to: Bytes, keys: Vec<Bytes> }
+    write 172 since SECOND long: PfMerge [to, keys] { to: Bytes, keys: Vec<Bytes> }
 }
 
 impl WriteCommand for PfMerge {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
+        state.meter().work((1 + self.keys.len() as u64) * MERGE_STEPS)?;
         let record = string(state, &self.to)?;
         let mut log = record.as_ref().map(read).transpose()?.unwrap_or_default();
         let (mut values, mut is_dense) = (log.values(), !log.is_sparse());

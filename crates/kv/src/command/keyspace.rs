@@ -1,7 +1,7 @@
 //! Commands on the whole key space.
 
 use bytes::Bytes;
-use kontiki_types::{DATABASES, LogTime, Slot, split_key};
+use kontiki_types::{DATABASES, LogTime, PAGE_MARK, Slot, split_key};
 
 use super::args::{Args, fail, integer, is};
 use super::declare::{Cost, ReadCommand, Spread, WriteCommand, command};
@@ -9,7 +9,7 @@ use super::entry::{Category, Entry, Flag, Group};
 use super::exchange::{self, Share, still_key};
 use super::{Parsed, error, glob};
 use crate::position::ScanPosition;
-use crate::{Access, AccessMut, Kind, Reply};
+use crate::{Access, AccessMut, Kind, Meter, Reply};
 
 pub(super) const COMMANDS: &[&Entry] =
     &[&DBSIZE, &FLUSHALL, &FLUSHDB, &KEYS, &RANDOMKEY, &SCAN, &SWAPDB];
@@ -109,14 +109,14 @@ impl ReadCommand for Keys {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let mut found = Vec::new();
         let mut from = Some(ScanPosition::START);
+        // No client's key is reserved, so this one can stand for the key space.
+        let keys = usize::try_from(state.len()).unwrap_or(usize::MAX);
+        state.meter().scan_elements(&PAGE_MARK, keys, 0)?;
         while let Some(position) = from {
             let (keys, next) = step(state, position, KEYS_PAGE);
-            found.extend(
-                keys.iter()
-                    .map(name)
-                    .filter(|key| glob::matches(&self.pattern, key))
-                    .map(Reply::Bulk),
-            );
+            for key in &keys {
+                list_key(state.meter(), Some(&self.pattern), key, &mut found)?;
+            }
             from = next;
         }
         Ok(Reply::Array(found))
@@ -280,6 +280,7 @@ impl WriteCommand for SwapDb {
         let databases = [self.one, self.other];
         let share = Share::of(state, databases);
         exchange::refusal([&share]).map_or(Ok(()), Err)?;
+        share.charge(state, databases)?;
         share.exchange(state, databases);
         Ok(Reply::Ok)
     }
@@ -292,7 +293,7 @@ const SCAN_COUNT_MAX: u64 = 1 << 16;
 impl ReadCommand for Scan {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let Self { from, pattern, count, other_type } = self;
-        Ok(scanned(state, *from, *count, pattern.as_ref(), |_| !other_type))
+        scanned(state, *from, *count, pattern.as_ref(), |_| !other_type)
     }
 
     fn cost(&self) -> Cost {
@@ -312,7 +313,7 @@ impl ReadCommand for ScanKind {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let Self { from, pattern, count, kind } = self;
         let is_wanted = |key: &Bytes| state.get(key).is_some_and(|one| one.value.kind() == *kind);
-        Ok(scanned(state, *from, *count, pattern.as_ref(), is_wanted))
+        scanned(state, *from, *count, pattern.as_ref(), is_wanted)
     }
 
     fn cost(&self) -> Cost {
@@ -340,7 +341,7 @@ fn scanned(
     count: u64,
     pattern: Option<&Bytes>,
     is_wanted: impl Fn(&Bytes) -> bool,
-) -> Reply {
+) -> Result<Reply, Reply> {
     let (mut keys, mut next) = step(state, from, count.clamp(1, SCAN_COUNT_MAX) as usize);
     // The order goes on elsewhere where a slot begins that is not served here.
     let last = next.map_or(ScanPosition::LAST, |next| next).slot();
@@ -348,13 +349,29 @@ fn scanned(
         keys.retain(|key| Slot::of(key) < end);
         next = Some(ScanPosition::start_of(end));
     }
-    let fits = |key: &Bytes| pattern.is_none_or(|pattern| glob::matches(pattern, &name(key)));
-    keys.retain(|key| fits(key) && is_wanted(key));
+    let (meter, mut found) = (state.meter(), Vec::new());
+    meter.scan_elements(&PAGE_MARK, keys.len(), 0)?;
+    for key in &keys {
+        if glob::selects(meter, pattern.map(AsRef::as_ref), &name(key))? && is_wanted(key) {
+            found.push(meter.element(Reply::Bulk(name(key)))?);
+        }
+    }
     let cursor = next.map_or(0, ScanPosition::cursor);
-    Reply::Array(vec![
-        Reply::Bulk(cursor.to_string().into()),
-        Reply::Array(keys.iter().map(|key| Reply::Bulk(name(key))).collect()),
-    ])
+    Ok(Reply::Array(vec![Reply::Bulk(cursor.to_string().into()), Reply::Array(found)]))
+}
+
+/// Adds a key's name to the reply of KEYS, if it matches the pattern.
+pub(super) fn list_key(
+    meter: Meter<'_>,
+    pattern: Option<&[u8]>,
+    key: &Bytes,
+    found: &mut Vec<Reply>,
+) -> Result<(), Reply> {
+    let name = name(key);
+    if glob::selects(meter, pattern, &name)? {
+        found.push(meter.element(Reply::Bulk(name))?);
+    }
+    Ok(())
 }
 
 /// About `count` keys from `from` on, no two of one position parted, and where the next follow.

@@ -114,6 +114,10 @@ fn value(state: &dyn Access, key: &[u8]) -> Result<Bytes, Reply> {
 impl ReadCommand for Lcs {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let (first, second) = (value(state, &self.first)?, value(state, &self.second)?);
+        let cells = (first.len() as u64).saturating_mul(second.len() as u64);
+        if cells <= CELLS_MAX as u64 {
+            state.meter().work(2 * cells)?;
+        }
         Ok(common(&first, &second, self.output))
     }
 

@@ -13,10 +13,11 @@ use super::keyspace::name;
 use super::strings::length;
 use super::typed::{bulk, collection, extend, keep, look_up};
 use super::{Parsed, Read, error, number};
+use crate::budget::ELEMENT_STEPS;
 use crate::collection::blob::Blob;
 pub use crate::collection::list::End;
 use crate::collection::list::List;
-use crate::{Access, AccessMut, EventClass, Kind, Reply};
+use crate::{Access, AccessMut, EventClass, Kind, Meter, Reply};
 
 pub(super) const COMMANDS: &[&Entry] = &[
     &LINDEX, &LINSERT, &LLEN, &LMOVE, &LMPOP, &LPOP, &LPOS, &LPUSH, &LPUSHX, &LRANGE, &LREM, &LSET,
@@ -159,7 +160,7 @@ impl WriteCommand for Pop {
         };
         let reply = match self.count {
             Some(0) => return Ok(Reply::Array(Vec::new())),
-            Some(count) => Reply::Array(take(&mut list, self.end, count)),
+            Some(count) => Reply::Array(take(state.meter(), &mut list, self.end, count)?),
             None => list.pop(self.end).map_or(Reply::Nil, Reply::Bulk),
         };
         state.tell(EventClass::List, popped(self.end), &self.key);
@@ -173,17 +174,17 @@ impl WriteCommand for Pop {
 }
 
 /// Removes up to `count` elements at an end, the outermost first.
-fn take(list: &mut List, end: End, count: u64) -> Vec<Reply> {
+fn take(meter: Meter<'_>, list: &mut List, end: End, count: u64) -> Result<Vec<Reply>, Reply> {
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(list.len());
     let (range, taken) = match end {
-        End::Left => (0..count, list.range(0..count).map(bulk).collect()),
+        End::Left => (0..count, meter.collect(list.range(0..count).map(bulk))?),
         End::Right => {
             let range = list.len() - count..list.len();
-            (range.clone(), list.range(range).rev().map(bulk).collect())
+            (range.clone(), meter.collect(list.range(range).rev().map(bulk))?)
         }
     };
     list.remove_range(range);
-    taken
+    Ok(taken)
 }
 
 const LLEN: Entry = Entry::new("llen", 2, Group::List, "1.0.0")
@@ -228,7 +229,7 @@ impl ReadCommand for LRange {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let list = look_up::<List>(state, &self.key)?.unwrap_or_default();
         let range = span(self.start, self.stop, list.len());
-        Ok(Reply::Array(list.range(range).map(bulk).collect()))
+        Ok(Reply::Array(state.meter().collect(list.range(range).map(bulk))?))
     }
 
     fn long_from(&self) -> usize {
@@ -358,7 +359,9 @@ impl WriteCommand for LInsert {
         let Some((mut list, expires)) = collection::<List>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let Some(at) = list.iter().position(|element| *element == self.pivot) else {
+        let found = list.iter().position(|element| *element == self.pivot);
+        charge_search(state.meter(), &self.key, found.unwrap_or(list.len()), &self.pivot)?;
+        let Some(at) = found else {
             return Ok(Reply::Integer(-1));
         };
         list.insert(at + usize::from(self.is_behind), &self.element);
@@ -406,6 +409,12 @@ impl WriteCommand for LRem {
         } else {
             all.take(count).collect()
         };
+        let compared = match (places.first(), places.last()) {
+            (Some(first), _) if places.len() == count && self.count < 0 => list.len() - first,
+            (_, Some(last)) if places.len() == count => last + 1,
+            _ => list.len(),
+        };
+        charge_search(state.meter(), &self.key, compared, &self.element)?;
         if !places.is_empty() {
             list.remove_all(&places);
             state.tell(EventClass::List, "lrem", &self.key);
@@ -509,15 +518,22 @@ impl ReadCommand for LPos {
         let elements: Box<dyn Iterator<Item = (usize, &Blob)>> =
             if self.rank < 0 { Box::new(elements.rev()) } else { Box::new(elements) };
         let skipped = usize::try_from(self.rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
+        let mut compared = 0;
         let mut places = elements
             .take(or_all(self.compared_max))
+            .inspect(|_| compared += 1)
             .filter(|(_, element)| **element == self.element)
             .map(|(at, _)| length(at))
             .skip(skipped);
-        Ok(match self.count {
+        let reply = match self.count {
             None => places.next().unwrap_or(Reply::Nil),
-            Some(count) => Reply::Array(places.take(or_all(count)).collect()),
-        })
+            Some(count) => {
+                Reply::Array(state.meter().collect(places.by_ref().take(or_all(count)))?)
+            }
+        };
+        drop(places);
+        charge_search(state.meter(), &self.key, compared, &self.element)?;
+        Ok(reply)
     }
 
     fn long_from(&self) -> usize {
@@ -652,7 +668,7 @@ impl WriteCommand for PopFirst {
         for key in &self.keys {
             let Some((mut list, expires)) = collection::<List>(state, key)? else { continue };
             let taken = match self.count {
-                Some(count) => Reply::Array(take(&mut list, self.end, count)),
+                Some(count) => Reply::Array(take(state.meter(), &mut list, self.end, count)?),
                 None => list.pop(self.end).map_or(Reply::Nil, Reply::Bulk),
             };
             state.tell(EventClass::List, popped(self.end), key);
@@ -673,4 +689,16 @@ impl WriteCommand for PopFirst {
 
 fn elements(state: &dyn Access, key: &[u8]) -> Result<u64, Reply> {
     Ok(collection::<List>(state, key)?.map_or(0, |(list, _)| list.len() as u64))
+}
+
+/// Charges a search that has compared `wanted` with so many elements.
+fn charge_search(
+    meter: Meter<'_>,
+    key: &[u8],
+    compared: usize,
+    wanted: &[u8],
+) -> Result<(), Reply> {
+    // Most elements differ in their length or their first bytes.
+    let steps = ELEMENT_STEPS / 32 + wanted.len() as u64 / 64;
+    meter.scan(key, (compared as u64).saturating_mul(steps))
 }

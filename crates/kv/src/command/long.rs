@@ -5,12 +5,15 @@
 
 use bytes::Bytes;
 
-use super::parsed::{Parsed, Write};
+use super::parsed::{Cost, Parsed, Write};
 use super::table::forms;
 use crate::JointStep;
 
 /// The tags of EXEC and of native transactions.
 const OF_SEVERAL: [u8; 2] = [20, 21];
+
+/// A transaction of more commands may spend its whole budget on values that are small one by one.
+const MANY: usize = 128;
 
 impl Write {
     /// Whether an encoded write may be, or have in it, one that takes long.
@@ -34,13 +37,18 @@ impl Write {
                     return usize::MAX;
                 }
             }
+            Self::Exec { commands, .. } if commands.len() > MANY => return usize::MAX,
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => {
                 for command in commands {
                     match command {
                         Parsed::Write(write) => sum = sum.saturating_add(write.effort(weight)),
                         Parsed::Read(read) if read.long_from() < usize::MAX => {
-                            read.each_key(&mut |key| sum = sum.saturating_add(weight(key)));
+                            let mut bytes = 0usize;
+                            read.each_key(&mut |key| bytes = bytes.saturating_add(weight(key)));
+                            let is_long = bytes >= read.long_from();
+                            sum = if is_long { usize::MAX } else { sum.saturating_add(bytes) };
                         }
+                        Parsed::Read(read) if read.cost() == Cost::Long => return usize::MAX,
                         Parsed::Read(_) => {}
                     }
                 }

@@ -8,8 +8,7 @@
 use bytes::Bytes;
 use kontiki_types::Slot;
 
-use super::glob;
-use super::keyspace::name;
+use super::keyspace::list_key;
 use crate::position::ScanPosition;
 use crate::{Access, AccessMut, Reply};
 
@@ -30,19 +29,17 @@ pub(super) fn keys(
     slots: &[(Slot, Slot)],
     pattern: Option<&[u8]>,
     limit: u64,
-) -> Reply {
+) -> Result<Reply, Reply> {
     let (served, left) = split(state, slots);
-    let mut found = Vec::new();
+    let (mut found, mut charged) = (Vec::new(), Ok(()));
     for (first, last) in ranges(&served) {
         list(state, first, last, &mut |key| {
-            let name = name(&key);
-            if pattern.is_none_or(|pattern| glob::matches(pattern, &name)) {
-                found.push(Reply::Bulk(name));
-            }
-            (found.len() as u64) < limit
+            charged = list_key(state.meter(), pattern, &key, &mut found);
+            charged.is_ok() && (found.len() as u64) < limit
         });
+        charged.clone()?;
     }
-    answer(Reply::Array(found), &left)
+    Ok(answer(Reply::Array(found), &left))
 }
 
 pub(super) fn flush(state: &mut dyn AccessMut, slots: &[(Slot, Slot)]) -> Reply {

@@ -4,15 +4,16 @@ use std::cmp::Ordering;
 use std::ffi::CStr;
 
 use bytes::Bytes;
-use kontiki_types::{Slot, hash_tag, key_in, split_key};
+use kontiki_types::{Level, Slot, hash_tag, is_reserved, key_in, split_key};
 
 use super::args::{Args, fail, integer, is};
 use super::codec::fields;
 use super::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use super::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use super::strings::length;
-use super::typed::{keep, typed};
+use super::typed::{store, typed};
 use super::{Parsed, error, number};
+use crate::budget::{ELEMENT_BYTES, ELEMENT_STEPS, STORE_PASSES};
 use crate::collection::hash::Hash;
 use crate::collection::list::{End, List};
 use crate::collection::set::Set;
@@ -148,7 +149,10 @@ fn sort(args: &Args<'_>, may_store: bool) -> Result<Parsed, Reply> {
 impl ReadCommand for Sort {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let answers = self.how.answers(state, &self.key, false)?;
-        Ok(Reply::Array(answers.map(|answer| answer.map_or(Reply::Nil, Reply::Bulk)).collect()))
+        state
+            .meter()
+            .collect(answers.map(|answer| answer.map_or(Reply::Nil, Reply::Bulk)))
+            .map(Reply::Array)
     }
 
     fn cost(&self) -> Cost {
@@ -166,12 +170,14 @@ impl WriteCommand for SortStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let mut list = List::default();
         for answer in self.how.answers(state, &self.key, true)? {
-            list.push(End::Right, &answer.unwrap_or_default());
+            let answer = answer.unwrap_or_default();
+            state.meter().work(answer.len() as u64 / 4)?;
+            list.push(End::Right, &answer);
             if list.bytes() > BYTES_MAX {
                 return Err(error::fixed(error::COLLECTION_TOO_LARGE));
             }
         }
-        keep(state, &self.to, &list, None);
+        store(state, &self.to, &list)?;
         if list.len() > 0 {
             state.tell(EventClass::List, "sortstore", &self.to);
         }
@@ -219,14 +225,18 @@ impl Sorting {
     ) -> Result<impl Iterator<Item = Option<Bytes>> + 'a, Reply> {
         self.refuse_other_slots(state, key)?;
         let elements = self.sorted(state, key, is_stored)?;
-        let one = |element: &Bytes, nth: usize| match self.gets.get(nth) {
-            Some(pattern) => look_up_by(state, key, pattern, element),
+        // Every pattern is a lookup for every element. The first few pass as part of the scan.
+        let patterns = self.gets.iter().map(|pattern| ELEMENT_STEPS + pattern.len() as u64);
+        let steps = patterns.map(|steps| steps.saturating_mul(elements.len() as u64));
+        steps.into_iter().try_for_each(|steps| state.meter().scan(key, steps))?;
+        let one = move |element: &Bytes, nth: usize| match self.gets.get(nth) {
+            Some(pattern) => look_up_by(state, key, pattern, element, is_stored),
             None => Some(element.clone()),
         };
         let each = self.gets.len().max(1);
-        Ok(elements.into_iter().flat_map(move |element| {
-            (0..each).map(move |nth| one(&element, nth)).collect::<Vec<_>>()
-        }))
+        Ok(elements
+            .into_iter()
+            .flat_map(move |element| (0..each).map(move |nth| one(&element, nth))))
     }
 
     /// A group cannot see the keys of others. Whether a pattern leads to them must not depend on the elements.
@@ -252,9 +262,12 @@ impl Sorting {
         if !is_kept || kind == Kind::Set {
             let ranked = elements.into_iter().map(|element| {
                 let value = match by {
-                    Some(by) => look_up_by(state, key, by, &element),
+                    Some(by) => look_up_by(state, key, by, &element, is_stored),
                     None => Some(element.clone()),
                 };
+                if by.is_some() {
+                    state.meter().hold(value.as_ref().map_or(0, Bytes::len) as u64)?;
+                }
                 let number = match &value {
                     Some(value) if !is_alphabetic => as_number(value)?,
                     _ => 0.0,
@@ -290,11 +303,26 @@ impl Sorting {
 fn elements(state: &dyn Access, key: &[u8]) -> Result<(Kind, Vec<Bytes>), Reply> {
     let Some(record) = state.look_up(key) else { return Ok((Kind::List, Vec::new())) };
     let kind = record.value.kind();
+    let charge = |len: usize, bytes: usize| {
+        state.meter().hold(len as u64 * ELEMENT_BYTES)?;
+        state.meter().scan_elements(key, STORE_PASSES * len, bytes)
+    };
     let elements = match kind {
-        Kind::List => typed::<List>(state, &record.value)?.iter().map(Bytes::from).collect(),
-        Kind::Set => typed::<Set>(state, &record.value)?.iter().collect(),
+        Kind::List => {
+            let list = typed::<List>(state, &record.value)?;
+            // Sets have a size limit, and lists have none.
+            state.meter().hold(list.bytes() as u64)?;
+            charge(list.len(), list.bytes())?;
+            list.iter().map(Bytes::from).collect()
+        }
+        Kind::Set => {
+            let set = typed::<Set>(state, &record.value)?;
+            charge(set.len(), set.bytes())?;
+            set.iter().collect()
+        }
         _ => {
             let set = typed::<SortedSet>(state, &record.value)?;
+            charge(set.len(), set.bytes())?;
             set.range(0..set.len()).map(|one| Bytes::from(&one.name)).collect()
         }
     };
@@ -303,7 +331,13 @@ fn elements(state: &dyn Access, key: &[u8]) -> Result<(Kind, Vec<Bytes>), Reply>
 
 /// What a pattern leads to: `#` to the element; `w_*` to the string of the key that the element makes of it;
 /// `w_*->field` to a field of that key's hash.
-fn look_up_by(state: &dyn Access, key: &[u8], pattern: &[u8], element: &Bytes) -> Option<Bytes> {
+fn look_up_by(
+    state: &dyn Access,
+    key: &[u8],
+    pattern: &[u8],
+    element: &Bytes,
+    is_stored: bool,
+) -> Option<Bytes> {
     if pattern == b"#" {
         return Some(element.clone());
     }
@@ -314,7 +348,12 @@ fn look_up_by(state: &dyn Access, key: &[u8], pattern: &[u8], element: &Bytes) -
         Some(at) => (&behind[..at], Some(&behind[at + 2..])),
         None => (behind, None),
     };
+    state.meter().work((pattern.len() + element.len()) as u64 / 16).ok()?;
     let name = [before, element, behind].concat();
+    // Earlier cluster versions followed such a name, and their logs must replay with the same effects.
+    if is_reserved(&name) && (!is_stored || state.level() >= Level::THIRD) {
+        return None;
+    }
     let value = state.look_up(&key_in(split_key(key).0, &name))?.value;
     match (value, field) {
         (Value::String(value), None) => Some(value),

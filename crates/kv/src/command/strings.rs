@@ -180,6 +180,10 @@ impl ReadCommand for GetRange {
         Ok(match clamp(*start, *end, value.len()) {
             // Both from the end and the wrong way round: nothing, however short the string.
             Some(_) if *start < 0 && *end < 0 && start > end => Reply::Bulk(Bytes::new()),
+            // A slice would keep the whole value in memory, however little of it is charged.
+            Some((start, end)) if end - start < value.len() / 2 => {
+                Reply::Bulk(Bytes::copy_from_slice(&value[start..=end]))
+            }
             Some((start, end)) => Reply::Bulk(value.slice(start..=end)),
             None => Reply::Bulk(Bytes::new()),
         })
@@ -220,7 +224,7 @@ impl ReadCommand for MGet {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         // Another kind counts as absent here.
         let value = |key: &Bytes| value(state, key).unwrap_or(Reply::Nil);
-        Ok(Reply::Array(self.keys.iter().map(value).collect()))
+        Ok(Reply::Array(state.meter().collect(self.keys.iter().map(value))?))
     }
 
     fn cost(&self) -> Cost {

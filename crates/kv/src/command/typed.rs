@@ -93,6 +93,18 @@ pub(super) fn grown<C: Typed>(
     Ok(())
 }
 
+/// Stores the result of a command such as SUNIONSTORE, which replaces the key and its expiry.
+pub(super) fn store<C: Typed>(
+    state: &mut dyn AccessMut,
+    key: &[u8],
+    value: &C,
+) -> Result<(), Reply> {
+    fits(value)?;
+    state.meter().copy(&Value::of(value))?;
+    keep(state, key, value, None);
+    Ok(())
+}
+
 /// Has `change` add to a collection, or to an empty one if the key is absent, and say whether it did. It may replace
 /// elements, but leaves no fewer of them, and answers an error only if it has changed nothing: a large collection is
 /// changed in its place, since a copy would cost more than most changes.

@@ -6,7 +6,7 @@ use super::args::{Args, integer, is};
 use super::codec::fields;
 use super::keyspace::cursor;
 use super::{Parsed, Read, error, glob};
-use crate::{Kind, Reply};
+use crate::{Kind, Meter, Reply};
 
 /// A step of a walk.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,19 +60,22 @@ fn options(args: &Args<'_>) -> Result<(Option<Bytes>, u64), Reply> {
 /// The answer to a step: the next cursor, and names with what `put` adds to each. `step` takes cursor and
 /// count, and returns what it found there and the next cursor.
 pub(super) fn walked<N: AsRef<[u8]> + Into<Bytes>, V>(
-    walk: &Walk,
+    meter: Meter<'_>,
+    (key, walk): (&[u8], &Walk),
     step: impl FnOnce(u64, usize) -> (Vec<(N, V)>, u64),
     put: impl Fn(V, &mut Vec<Reply>),
-) -> Reply {
+) -> Result<Reply, Reply> {
     let (found, next) = step(walk.cursor, usize::try_from(walk.count).unwrap_or(usize::MAX));
+    let bytes = found.iter().map(|(name, _)| name.as_ref().len()).sum();
+    meter.scan_elements(key, found.len(), bytes)?;
     let mut replies = Vec::new();
     for (name, value) in found {
-        if walk.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name.as_ref())) {
-            replies.push(Reply::Bulk(name.into()));
+        if glob::selects(meter, walk.pattern.as_deref(), name.as_ref())? {
+            replies.push(meter.element(Reply::Bulk(name.into()))?);
             put(value, &mut replies);
         }
     }
-    answer(next, replies)
+    Ok(answer(next, replies))
 }
 
 fn answer(next: u64, replies: Vec<Reply>) -> Reply {

@@ -11,10 +11,14 @@ use bytes::Bytes;
 use kontiki_types::LogTime;
 
 use super::Machine;
+use crate::budget::{Budget, Scope, Usage};
 use crate::command::joint::Carried;
 use crate::command::{FEW, LARGE};
 use crate::command::{Read, ScanPosition};
-use crate::{Access, BadBytes, MachineError, Proposal, QueryAnswer, Record, Reply, Store};
+use crate::query::View;
+use crate::{
+    Access, BadBytes, MachineError, Meter, Proposal, QueryAnswer, Record, Reply, Store, Value,
+};
 
 /// What becomes of a read.
 #[derive(Debug)]
@@ -48,8 +52,7 @@ impl Aside {
         };
         let found =
             values.into_iter().map(|(key, value)| Ok((key, value.map(record).transpose()?)));
-        let values =
-            Values { found: found.collect::<Result<_, _>>()?, now, damage: RefCell::default() };
+        let values = Values::new(found.collect::<Result<_, _>>()?, now, Budget::STANDARD);
         Ok(Self { read, values })
     }
 
@@ -91,14 +94,25 @@ impl<S: Store> Machine<S> {
         if let Some(closed) = self.answer_if_closed(read) {
             return Ok(Asked::Answer(closed));
         }
-        let (view, lookups) = (self.view(clock), self.queried.counts());
+        let usage = Usage::new(self.read_budget, Scope::Query);
+        let view = View { meter: usage.meter(), ..self.view(clock) };
+        let lookups = self.queried.counts();
         let (mut found, mut bytes) = (BTreeMap::new(), 0);
         read.each_key(&mut |key| {
             let record = view.look_up(key);
             bytes += record.as_ref().map_or(0, |record| record.value.weight());
-            found.insert(key.clone(), record);
+            let copied = match record.as_ref().map(|record| &record.value) {
+                Some(Value::String(bytes) | Value::Form(_, bytes)) => bytes.len() as u64,
+                _ => 0,
+            };
+            if found.insert(key.clone(), record).is_none() {
+                drop(usage.meter().hold(copied));
+            }
         });
-        let values = Values { found, now: view.now(), damage: RefCell::default() };
+        if let Some(refusal) = usage.refusal() {
+            return Ok(Asked::Answer(QueryAnswer::Reply(refusal)));
+        }
+        let values = Values::new(found, view.now(), self.read_budget);
         let is_long = bytes >= long_from && read.elements(&values) > FEW;
         if is_long {
             // The pages that were not read yet may have changed when it comes to them.
@@ -126,6 +140,13 @@ struct Values {
     found: BTreeMap<Bytes, Option<Record>>,
     now: LogTime,
     damage: RefCell<Option<BadBytes>>,
+    usage: Usage,
+}
+
+impl Values {
+    fn new(found: BTreeMap<Bytes, Option<Record>>, now: LogTime, budget: Budget) -> Self {
+        Self { found, now, damage: RefCell::default(), usage: Usage::new(budget, Scope::Query) }
+    }
 }
 
 impl Access for Values {
@@ -133,8 +154,12 @@ impl Access for Values {
         self.now
     }
 
+    fn meter(&self) -> Meter<'_> {
+        self.usage.meter()
+    }
+
     fn get(&self, key: &[u8]) -> Option<Record> {
-        self.found.get(key)?.clone()
+        self.found.get(key)?.clone().filter(|record| self.meter().read(key, &record.value))
     }
 
     fn version(&self, key: &[u8]) -> u64 {

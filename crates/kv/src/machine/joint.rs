@@ -8,6 +8,7 @@ use kontiki_types::plant::{Plant, planted};
 use kontiki_types::{LogTime, Slot};
 
 use super::{Completed, Machine, free_reply};
+use crate::budget::{Budget, Scope, Usage, logical_bytes, weight};
 use crate::command::exchange::{self, Share, exchanged_by};
 use crate::command::joint::{
     Carried, Decided, Decision, Held, JointId, JointStep, Stamp, Values, WITHDRAWN,
@@ -17,7 +18,7 @@ use crate::command::{Read, Write, scripts};
 use crate::joined::Joined;
 use crate::joints::JointCounts;
 use crate::steward::Closed;
-use crate::{Access as _, AccessMut as _, Gate, MachineError, Reply, Store};
+use crate::{Access as _, AccessMut as _, BadBytes, Gate, MachineError, Meter, Reply, Store};
 
 /// The bytes of values that a group hands over for one joint write.
 const CARRIED_BYTES_MAX: usize = 4 << 20;
@@ -109,6 +110,7 @@ impl<S: Store> Machine<S> {
         &mut self,
         step: JointStep,
         time: LogTime,
+        budget: Option<Budget>,
     ) -> Result<Reply, MachineError> {
         let now = self.tables.log_time;
         match step {
@@ -116,9 +118,18 @@ impl<S: Store> Machine<S> {
                 if let Some(reply) = stamp.map_or(Ok(None), |stamp| self.carried_out(&stamp))? {
                     return Ok(Reply::Array(vec![reply]));
                 }
+                // A failed WATCH takes precedence, and reads no value.
                 let state = self.batch();
                 let has_changed =
                     watched.iter().any(|(key, version)| state.version(key) != *version);
+                state.failed.take().map_or(Ok(()), Err)?;
+                if has_changed {
+                    return Ok(Reply::NilArray);
+                }
+                if let Some(refusal) = self.oversized(&keys, &unread, budget)? {
+                    return Ok(refusal);
+                }
+                let state = self.batch();
                 let unread: BTreeSet<&Bytes> = unread.iter().collect();
                 let values = keys.iter().map(|key| {
                     if let Some(databases) = exchanged_by(key) {
@@ -127,18 +138,11 @@ impl<S: Store> Machine<S> {
                     let carried = if unread.contains(key) { Carried::unread } else { Carried::of };
                     state.get(key).as_ref().map(carried)
                 });
-                let values = Values(if has_changed { Vec::new() } else { values.collect() });
+                let values = Values(values.collect());
                 state.failed.take().map_or(Ok(()), Err)?;
-                if has_changed {
-                    return Ok(Reply::NilArray);
-                }
                 let bytes: usize = values.0.iter().flatten().map(|value| value.form.len()).sum();
                 if bytes > CARRIED_BYTES_MAX {
-                    let line = format!(
-                        "ERR the keys of this command are in several groups, and those of one group have \
-                         {bytes} bytes, more than {CARRIED_BYTES_MAX}; nothing was written"
-                    );
-                    return Ok(Reply::Error(line.into()));
+                    return Ok(too_large(bytes as u64));
                 }
                 let held = Held { home, deadline, since: now, keys };
                 self.joints.hold(id, held, &mut self.overlay);
@@ -146,7 +150,7 @@ impl<S: Store> Machine<S> {
             }
             JointStep::Rehearse(_) => Ok(scripts::not_rehearsed().unwrap_or_else(identity)),
             JointStep::Decide(decision) if decision.write.data::<SwapDb>().is_some() => {
-                self.decide_exchange(decision)
+                self.decide_exchange(decision, budget)
             }
             JointStep::Decide(decision) => {
                 let is_own =
@@ -158,12 +162,25 @@ impl<S: Store> Machine<S> {
                     self.joints.decide(decision.id, decided, &mut self.overlay);
                     return Ok(reply);
                 }
-                let mut state = self.batch();
-                state.now = time;
-                let mut joined = Joined::new(&mut state, &decision)?;
-                let reply = decision.write.execute(&mut joined);
-                let keys = joined.changes();
-                state.failed.take().map_or(Ok(()), Err)?;
+                let executed = self.within_budget(budget, &decision.write, |state| {
+                    state.now = time;
+                    let mut joined = Joined::new(state, &decision)?;
+                    let reply = decision.write.execute(&mut joined);
+                    // A native client's completion record travels with the values.
+                    let recorded = decision.stamp.as_ref().map_or(0, |_| weight(&reply));
+                    joined.meter().transfer(|| joined.changed_bytes() + recorded);
+                    let is_aborted = joined.meter().is_aborted();
+                    Ok::<_, BadBytes>((
+                        reply,
+                        if is_aborted { Vec::new() } else { joined.changes() },
+                    ))
+                })?;
+                let (reply, keys) = executed.unwrap_or_else(|refusal| {
+                    Ok((
+                        refusal,
+                        decision.held.iter().map(|(key, _)| (key.clone(), None)).collect(),
+                    ))
+                })?;
                 let is_own = own_stamp.is_some();
                 let Decision { id, home, stamp, .. } = decision;
                 let mut record = stamp.map(|stamp| (stamp, reply.clone()));
@@ -203,16 +220,49 @@ impl<S: Store> Machine<S> {
         }
     }
 
+    /// Returns the error for a lock on keys whose values must not even be serialized, or on databases that
+    /// are too large to exchange. Such a lock was always refused, or it has a budget.
+    fn oversized(
+        &mut self,
+        keys: &[Bytes],
+        unread: &[Bytes],
+        budget: Option<Budget>,
+    ) -> Result<Option<Reply>, MachineError> {
+        let usage = budget.map(|budget| Usage::new(budget, Scope::Command));
+        let unread: BTreeSet<&Bytes> = unread.iter().collect();
+        let mut state = self.batch();
+        let (mut bytes, mut refusal) = (0, None);
+        for key in keys.iter().filter(|key| !unread.contains(key) || exchanged_by(key).is_some()) {
+            if let Some(databases) = exchanged_by(key) {
+                state.meter = usage.as_ref().map_or(Meter::UNLIMITED, Usage::meter);
+                refusal = Share::of(&state, databases).charge(&state, databases).err();
+                break;
+            }
+            // The exact size is checked later. This one needs no pages, and may be a few times too high.
+            bytes += state.get(key).map_or(0, |record| logical_bytes(&record.value));
+            if bytes > 16 * CARRIED_BYTES_MAX as u64 {
+                refusal = Some(too_large(bytes));
+                break;
+            }
+        }
+        state.failed.take().map_or(Ok(refusal), Err)
+    }
+
     /// Exchanges the keys of two databases in this group, and says which slots the others are to exchange.
-    fn decide_exchange(&mut self, decision: Decision) -> Result<Reply, MachineError> {
+    fn decide_exchange(
+        &mut self,
+        decision: Decision,
+        budget: Option<Budget>,
+    ) -> Result<Reply, MachineError> {
         let Decision { id, home, own, held, .. } = decision;
+        let oversized = self.oversized(&own, &[], budget)?;
         let mut state = self.batch();
         let mut reply = Reply::Ok;
         if let Some(databases) = own.first().and_then(|key| exchanged_by(key)) {
             let share = Share::of(&state, databases);
             let others = held.iter().filter_map(|(_, share)| share.as_ref());
             let others = others.map(Share::read).collect::<Result<Vec<_>, _>>()?;
-            match exchange::refusal(others.iter().chain([&share])) {
+            match exchange::refusal(others.iter().chain([&share])).or(oversized) {
                 Some(refusal) => reply = refusal,
                 None => share.exchange(&mut state, databases),
             }
@@ -283,6 +333,14 @@ impl<S: Store> Machine<S> {
         }
         Ok(Reply::Integer(WITHDRAWN))
     }
+}
+
+fn too_large(bytes: u64) -> Reply {
+    let line = format!(
+        "ERR the keys of this command are in several groups, and those of one group have {bytes} bytes, \
+         more than {CARRIED_BYTES_MAX}; nothing was written"
+    );
+    Reply::Error(line.into())
 }
 
 const NUMBER_REUSED: &[u8] =

@@ -2,12 +2,17 @@
 
 use bytes::Bytes;
 use kontiki_types::plant::{Plant, planted};
-use kontiki_types::{ClientId, Index, Seq, Slot};
+use kontiki_types::{ClientId, Index, Level, Seq, Slot};
 
 use super::{Completed, Machine};
 use crate::command::Write;
+use crate::joined::Joined;
+use crate::key_rules::VERSION_2_ROW_KEY_BYTES_MAX;
 use crate::steward::{Closed, first_closed};
-use crate::{Access as _, MachineError, Outcome, Rehearsed, Run, Store, Verdict, WriteRequest};
+use crate::{
+    Access as _, JointStep, KEY_BYTES_MAX, MachineError, Outcome, Rehearsed, Run, Store, Verdict,
+    WriteRequest,
+};
 
 impl<S: Store> Machine<S> {
     /// Returns the indexes of the script entries that took effect in the last [`Machine::apply`]. An entry that was
@@ -30,7 +35,8 @@ impl<S: Store> Machine<S> {
             before.push((run.client, run.seq));
         }
         let holds = refusals.iter().all(Option::is_none)
-            && (self.holds(index, &rehearsed)? || planted(Plant::ScriptOverOldState));
+            && (self.holds(index, &rehearsed)? || planted(Plant::ScriptOverOldState))
+            && !self.writes_oversized_key(&rehearsed)?;
         if holds {
             self.effective_scripts.push(index);
         }
@@ -102,6 +108,37 @@ impl<S: Store> Machine<S> {
         state.failed.take().map_or(Ok(holds), Err)
     }
 
+    /// Returns whether the entry writes a row whose key stopped every replica of cluster version 2. Those
+    /// releases let scripts create keys of any length. No replica has applied such an entry, so it can be
+    /// skipped; any other entry with a long key must keep its effects, hence the trial run.
+    fn writes_oversized_key(&mut self, rehearsed: &Rehearsed) -> Result<bool, MachineError> {
+        let commands = rehearsed.runs.iter().flat_map(|run| &run.commands);
+        let mut longest = 0;
+        commands
+            .clone()
+            .for_each(|write| write.each_key(&mut |key| longest = longest.max(key.len())));
+        // Leaders of later versions check every key that a script names.
+        if longest <= KEY_BYTES_MAX || self.level >= Level::THIRD {
+            return Ok(false);
+        }
+        let savepoint = self.savepoint(true);
+        let mut batch = self.batch();
+        batch.now = rehearsed.now;
+        for write in commands {
+            if let Write::Joint { step } = write
+                && let JointStep::Decide(decision) = &**step
+            {
+                decision.write.execute(&mut Joined::new(&mut batch, decision)?);
+            } else {
+                write.execute(&mut batch);
+            }
+        }
+        batch.failed.take().map_or(Ok(()), Err)?;
+        let is_oversized = self.overlay.longest_key_changed() > VERSION_2_ROW_KEY_BYTES_MAX;
+        self.roll_back(savepoint);
+        Ok(is_oversized)
+    }
+
     /// Carries out the commands of a write, at the time at which it was rehearsed: they do now what they
     /// did then.
     fn run_again(
@@ -112,7 +149,7 @@ impl<S: Store> Machine<S> {
         self.awaited.by = Some(run.client);
         for command in &run.commands {
             if let Write::Joint { step } = command {
-                self.joint_step((**step).clone(), now)?;
+                self.joint_step((**step).clone(), now, None)?;
                 continue;
             }
             let mut batch = self.batch();

@@ -1,6 +1,7 @@
 //! The state machine from outside: one module for each promise, and commands beside Redis.
 
 mod ahead;
+mod budgets;
 mod commands;
 mod dumps;
 mod events;

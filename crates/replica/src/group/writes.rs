@@ -276,7 +276,7 @@ impl Group {
         node: &mut Node<'_>,
     ) -> Result<LogId, Reason> {
         let stamp = self.stamp(node.now, node.wall, node.id, node.walls);
-        let mut stamped = proposal.to_vec();
+        let mut stamped = Proposal::for_log(proposal, self.level);
         if Proposal::restamp(&mut stamped, stamp).is_err() {
             return Err(Reason::TooLarge);
         }
@@ -599,6 +599,9 @@ pub(crate) fn is_sound(proposal: &Bytes) -> bool {
 /// The level that an entry needs; `None` if this build cannot apply it.
 pub fn level_of(proposal: &Bytes) -> Option<Level> {
     match Proposal::decode(proposal).ok()?.body {
+        Body::Write(_) if Proposal::has_budget(proposal) => {
+            write_of(proposal).map(|_| Level::THIRD)
+        }
         Body::Write(_) => match write_of(proposal)? {
             Write::Steward { call } => level_of_call(&call),
             write => Some(write.level()),

@@ -38,8 +38,9 @@ use super::verify::{TableFile, table_files};
 use super::{Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence};
 use crate::disk::{Disk, RealDisk, RealLock};
 
-/// Longest key of a row: the tree's limit of 65535 less the prefix, rounded down.
-const KEY_MAX: usize = 65_000;
+/// Longest key of a row: the tree's limit of 65535 less the prefix, rounded down. It leaves room for
+/// every row of the longest stored key.
+const KEY_MAX: usize = 65_500;
 /// With more runs of tables that overlap a commit waits for a compaction, since each read looks at all
 /// of them.
 const RUNS_MAX: usize = 24;

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 
 use super::{coordinates, place, shown, unit};
+use crate::budget::STORE_PASSES;
 use crate::collection::sorted_set::{Scored, SortedSet};
 use crate::command::args::{Args, integer, is};
 use crate::command::codec::{fields, tagged};
 use crate::command::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::strings::length;
-use crate::command::typed::{bulk, grown, look_up};
+use crate::command::typed::{self, bulk, look_up};
 use crate::command::{Parsed, error, number};
 use crate::geo::{Area, Place};
 use crate::{Access, AccessMut, EventClass, Reply};
@@ -511,7 +512,9 @@ impl ReadCommand for GeoSearch {
             ];
             Reply::Array([Some(name)].into_iter().chain(parts).flatten().collect())
         };
-        Ok(Reply::Array(self.around.find(&set)?.into_iter().map(answer).collect()))
+        let found = self.around.find(&set)?;
+        state.meter().scan_elements(&self.key, STORE_PASSES * found.len(), 0)?;
+        state.meter().collect(found.into_iter().map(answer)).map(Reply::Array)
     }
 
     fn cost(&self) -> Cost {
@@ -529,12 +532,13 @@ impl WriteCommand for GeoSearchStore {
             Some(set) => self.around.find(&set)?,
             None => Vec::new(),
         };
+        state.meter().scan_elements(&self.key, STORE_PASSES * found.len(), 0)?;
         let scored = |found: Found| match self.has_distances {
             true => Scored { score: found.distance / self.around.unit, ..found.member },
             false => found.member,
         };
         let set = SortedSet::of(found.into_iter().map(scored).collect());
-        grown(state, &self.to, &set, None)?;
+        typed::store(state, &self.to, &set)?;
         if set.len() > 0 {
             let event = if self.is_search { "geosearchstore" } else { "georadiusstore" };
             state.tell(EventClass::SortedSet, event, &self.to);

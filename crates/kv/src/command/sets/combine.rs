@@ -1,7 +1,11 @@
 //! Unions, intersections and differences of sets.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
+use crate::budget::ELEMENT_BYTES;
+use crate::collection::Collection;
 use crate::collection::set::Set;
 use crate::command::args::{Args, fail, is};
 use crate::command::codec::tagged;
@@ -9,9 +13,9 @@ use crate::command::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::lists::at_least;
 use crate::command::strings::length;
-use crate::command::typed::{grown, look_up};
+use crate::command::typed::{self, look_up};
 use crate::command::{Parsed, error};
-use crate::{Access, AccessMut, EventClass, Reply};
+use crate::{Access, AccessMut, EventClass, Meter, Reply};
 
 pub(in crate::command) const COMMANDS: &[&Entry] =
     &[&SDIFF, &SDIFFSTORE, &SINTER, &SINTERCARD, &SINTERSTORE, &SUNION, &SUNIONSTORE];
@@ -74,8 +78,8 @@ tagged!(Combination, "combination of sets", {
 
 impl ReadCommand for SCombine {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let set = combined(sets(state, &self.keys)?, self.by);
-        Ok(Reply::Set(set.iter().map(Reply::Bulk).collect()))
+        let set = combined(charged_sets(state, &self.keys, self.by)?, self.by);
+        Ok(Reply::Set(state.meter().collect(set.iter().map(Reply::Bulk))?))
     }
 
     fn cost(&self) -> Cost {
@@ -122,13 +126,13 @@ fn store(args: &Args<'_>, by: Combination) -> Result<Parsed, Reply> {
 
 impl WriteCommand for SCombineStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let set = combined(sets(state, &self.keys)?, self.by);
+        let set = combined(charged_sets(state, &self.keys, self.by)?, self.by);
         let event = match self.by {
             Combination::Union => "sunionstore",
             Combination::Intersection => "sinterstore",
             Combination::Difference => "sdiffstore",
         };
-        grown(state, &self.to, &set, None)?;
+        typed::store(state, &self.to, &set)?;
         if set.len() > 0 {
             state.tell(EventClass::Set, event, &self.to);
         }
@@ -188,7 +192,7 @@ pub(in crate::command) fn limit(mut options: &[Bytes]) -> Result<u64, Reply> {
 
 impl ReadCommand for SInterCard {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let sets = sets(state, &self.keys)?;
+        let sets = charged_sets(state, &self.keys, Combination::Intersection)?;
         let limit = if self.limit == 0 { u64::MAX } else { self.limit };
         Ok(length(common(&sets).take(usize::try_from(limit).unwrap_or(usize::MAX)).count()))
     }
@@ -203,7 +207,62 @@ impl ReadCommand for SInterCard {
 }
 
 fn sets(state: &dyn Access, keys: &[Bytes]) -> Result<Vec<Set>, Reply> {
-    keys.iter().map(|key| Ok(look_up(state, key)?.unwrap_or_default())).collect()
+    let set = |key: &Bytes| {
+        let set: Set = look_up(state, key)?.unwrap_or_default();
+        Operand::of(&set, set.len()).hold(state.meter())?;
+        Ok(set)
+    };
+    keys.iter().map(set).collect()
+}
+
+/// Returns the sets of `keys`, and charges the work to combine them.
+fn charged_sets(state: &dyn Access, keys: &[Bytes], by: Combination) -> Result<Vec<Set>, Reply> {
+    let sets = sets(state, keys)?;
+    let operands: Vec<Operand> = sets.iter().map(|set| Operand::of(set, set.len())).collect();
+    by.charge(state.meter(), keys, &operands)?;
+    Ok(sets)
+}
+
+/// The size of an operand of a set operation.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::command) struct Operand {
+    pub(in crate::command) len: usize,
+    bytes: usize,
+    is_large: bool,
+}
+
+impl Operand {
+    pub(in crate::command) fn of(collection: &dyn Collection, len: usize) -> Self {
+        Self { len, bytes: collection.bytes(), is_large: collection.is_large() }
+    }
+
+    /// Charges the copy of a small collection, which is decoded once for each time that it is named.
+    pub(in crate::command) fn hold(self, meter: Meter<'_>) -> Result<(), Reply> {
+        let copied = if self.is_large { 0 } else { self.len as u64 };
+        meter.hold(copied * ELEMENT_BYTES)
+    }
+}
+
+impl Combination {
+    /// Charges the work to combine the operands, before any of it is done.
+    pub(in crate::command) fn charge(
+        self,
+        meter: Meter<'_>,
+        keys: &[Bytes],
+        operands: &[Operand],
+    ) -> Result<(), Reply> {
+        // No more members of an operand are visited than this one has.
+        let bound = match self {
+            Self::Union => None,
+            Self::Intersection => operands.iter().min_by_key(|operand| operand.len),
+            Self::Difference => operands.first(),
+        };
+        keys.iter().zip(operands).try_for_each(|(key, operand)| {
+            let Operand { len, bytes, .. } =
+                bound.filter(|bound| bound.len < operand.len).unwrap_or(operand);
+            meter.scan_elements(key, *len, *bytes)
+        })
+    }
 }
 
 fn combined(mut sets: Vec<Set>, by: Combination) -> Set {
@@ -227,7 +286,15 @@ fn combined(mut sets: Vec<Set>, by: Combination) -> Set {
                 }
                 return rest.settled();
             }
-            let is_only_there = |member: &Bytes| !sets.iter().any(|set| set.contains(member));
+            // Going through a smaller set once beats a lookup in it for each member of the first.
+            let (smaller, larger): (Vec<_>, Vec<_>) =
+                sets.iter().partition(|set| set.len() < rest.len());
+            let mut excluded = BTreeSet::new();
+            excluded
+                .extend(smaller.into_iter().flat_map(Set::iter).filter(|one| rest.contains(one)));
+            let is_only_there = |member: &Bytes| {
+                !excluded.contains(member) && !larger.iter().any(|set| set.contains(member))
+            };
             Set::of(rest.iter().filter(is_only_there).collect())
         }
     }

@@ -6,7 +6,7 @@ use kontiki_types::LogTime;
 use crate::collection::set::Set;
 use crate::command::args::{Args, fail};
 use crate::command::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
-use crate::command::draw::{Draw, draw, draw_count};
+use crate::command::draw::{Draw, charged_draw, draw_count};
 use crate::command::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::lists::at_least;
 use crate::command::strings::length;
@@ -205,7 +205,7 @@ command! {
 impl ReadCommand for SMembers {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
-        Ok(Reply::Set(set.iter().map(Reply::Bulk).collect()))
+        Ok(Reply::Set(state.meter().collect(set.iter().map(Reply::Bulk))?))
     }
 
     fn long_from(&self) -> usize {
@@ -239,7 +239,7 @@ fn pop(args: &Args<'_>) -> Result<Parsed, Reply> {
 impl WriteCommand for SPop {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let (mut set, expires) = collection::<Set>(state, &self.key)?.unwrap_or_default();
-        let places = draw(&self.draw, set.len());
+        let places = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
         let drawn: Vec<Bytes> = places.into_iter().filter_map(|at| set.at(at)).collect();
         if !drawn.is_empty() {
             state.tell(EventClass::Set, "spop", &self.key);
@@ -288,12 +288,16 @@ command! {
 impl ReadCommand for SRandMember {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
-        let places = draw(&self.draw, set.len());
+        let places = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
         let mut drawn = places.into_iter().filter_map(|at| set.at(at)).map(Reply::Bulk);
         Ok(match self.draw.count {
             None => drawn.next().unwrap_or(Reply::Nil),
-            Some(_) => Reply::Array(drawn.collect()),
+            Some(_) => Reply::Array(state.meter().collect(drawn)?),
         })
+    }
+
+    fn long_from(&self) -> usize {
+        self.draw.long_from()
     }
 }
 
@@ -317,6 +321,11 @@ command! {
 impl ReadCommand for SScan {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
-        Ok(walked(&self.walk, |cursor, count| set.walk(cursor, count), |(), _| {}))
+        walked(
+            state.meter(),
+            (&self.key, &self.walk),
+            |cursor, count| set.walk(cursor, count),
+            |(), _| {},
+        )
     }
 }

@@ -1,6 +1,8 @@
 //! Unions, intersections and differences of sorted sets. Sets are sorted sets whose members all have the
 //! score 1.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::answer;
@@ -8,11 +10,11 @@ use crate::collection::set::Set;
 use crate::collection::sorted_set::{Scored, SortedSet, in_order};
 use crate::command::args::{Args, integer, is};
 use crate::command::codec::{fields, tagged};
-use crate::command::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
+use crate::command::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
-use crate::command::sets::combine::{Combination, limit};
+use crate::command::sets::combine::{Combination, Operand, limit};
 use crate::command::strings::length;
-use crate::command::typed::{grown, typed};
+use crate::command::typed::{store as store_result, typed};
 use crate::command::{Parsed, error, number};
 use crate::{Access, AccessMut, EventClass, Kind, Reply};
 
@@ -75,8 +77,9 @@ command! {
 
 impl ReadCommand for ZCombine {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let members = in_order(self.merge.members(sources(state, &self.keys)?));
-        Ok(answer(members.iter(), self.with_scores))
+        let members =
+            in_order(self.merge.members(charged_sources(state, &self.keys, self.merge.by)?));
+        answer(state.meter(), members.iter(), self.with_scores)
     }
 
     fn cost(&self) -> Cost {
@@ -116,7 +119,7 @@ command! {
 
 impl ReadCommand for ZInterCard {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let sources = by_size(sources(state, &self.keys)?);
+        let sources = by_size(charged_sources(state, &self.keys, Combination::Intersection)?);
         let limit = if self.limit == 0 { u64::MAX } else { self.limit };
         let Some((smallest, others)) = sources.split_first() else { return Ok(length(0)) };
         let is_in_all = |one: &Scored| others.iter().all(|set| set.score(&one.name).is_some());
@@ -164,13 +167,14 @@ command! {
 
 impl WriteCommand for ZCombineStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let set = SortedSet::of(self.merge.members(sources(state, &self.keys)?));
+        let set =
+            SortedSet::of(self.merge.members(charged_sources(state, &self.keys, self.merge.by)?));
         let event = match self.merge.by {
             Combination::Union => "zunionstore",
             Combination::Intersection => "zinterstore",
             Combination::Difference => "zdiffstore",
         };
-        grown(state, &self.to, &set, None)?;
+        store_result(state, &self.to, &set)?;
         if set.len() > 0 {
             state.tell(EventClass::SortedSet, event, &self.to);
         }
@@ -305,15 +309,39 @@ impl Merge {
             Combination::Intersection => self.intersection(&by_size(sources)),
             Combination::Difference => {
                 let Some((first, others)) = sources.split_first() else { return Vec::new() };
-                let is_only_there =
-                    |one: &Scored| !others.iter().any(|set| set.score(&one.name).is_some());
+                // Going through a smaller set once beats a lookup in it for each member of the first.
+                let is_smaller = |set: &&Source| set.operand().len < first.operand().len;
+                let (smaller, larger): (Vec<_>, Vec<_>) = others.iter().partition(is_smaller);
+                let names = smaller.into_iter().flat_map(Source::members).map(|one| one.name);
+                let mut excluded = BTreeSet::new();
+                excluded.extend(names.filter(|name| first.score(name).is_some()));
+                let is_only_there = |one: &Scored| {
+                    !excluded.contains(&one.name)
+                        && !larger.iter().any(|set| set.score(&one.name).is_some())
+                };
                 first.members().into_iter().filter(is_only_there).collect()
             }
         }
     }
 
     fn union(&self, sources: Vec<Source>) -> Vec<Scored> {
-        let mut members: Vec<Scored> = sources.iter().flat_map(Source::members).collect();
+        let (mut members, mut distinct) = (Vec::new(), 0);
+        for source in &sources {
+            members.extend(source.members());
+            // Keeps memory in proportion to the result, however many sources overlap.
+            if members.len() > 2 * distinct + FEW as usize {
+                self.merge_equal(&mut members);
+                distinct = members.len();
+            }
+        }
+        if members.len() > distinct {
+            self.merge_equal(&mut members);
+        }
+        members
+    }
+
+    /// Sorts members by name, and aggregates the scores of equal ones.
+    fn merge_equal(&self, members: &mut Vec<Scored>) {
         // This leaves the scores of one member in the order of the sets.
         members.sort_by(|one, two| one.name.cmp(&two.name));
         members.dedup_by(|next, one| {
@@ -323,7 +351,6 @@ impl Merge {
             }
             is_same
         });
-        members
     }
 
     fn intersection(&self, sources: &[Source]) -> Vec<Scored> {
@@ -374,9 +401,23 @@ fn sources(state: &dyn Access, keys: &[Bytes]) -> Result<Vec<Source>, Reply> {
             Some(record) => Either::Sorted(typed(state, &record.value)?),
             None => Either::Plain(Set::default()),
         };
-        Ok(Source { set, weight: 1.0 })
+        let source = Source { set, weight: 1.0 };
+        source.operand().hold(state.meter())?;
+        Ok(source)
     };
     keys.iter().map(source).collect()
+}
+
+/// Returns the sources of `keys`, and charges the work to combine them.
+fn charged_sources(
+    state: &dyn Access,
+    keys: &[Bytes],
+    by: Combination,
+) -> Result<Vec<Source>, Reply> {
+    let sources = sources(state, keys)?;
+    let operands: Vec<Operand> = sources.iter().map(Source::operand).collect();
+    by.charge(state.meter(), keys, &operands)?;
+    Ok(sources)
 }
 
 /// The smallest set first. Sums of fractions depend on the order, and this is that of Redis.
@@ -389,6 +430,13 @@ fn by_size(mut sources: Vec<Source>) -> Vec<Source> {
 }
 
 impl Source {
+    fn operand(&self) -> Operand {
+        match &self.set {
+            Either::Sorted(set) => Operand::of(set, set.len()),
+            Either::Plain(set) => Operand::of(set, set.len()),
+        }
+    }
+
     /// The weighted score of a member; infinity times 0 is not a number.
     fn score(&self, name: &[u8]) -> Option<f64> {
         let score = match &self.set {

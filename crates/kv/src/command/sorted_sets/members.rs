@@ -8,7 +8,7 @@ use crate::collection::Collection;
 use crate::collection::sorted_set::SortedSet;
 use crate::command::args::Args;
 use crate::command::declare::{Cost, ReadCommand, WriteCommand, command};
-use crate::command::draw::{Draw, draw, draw_options};
+use crate::command::draw::{Draw, charged_draw, draw_options};
 use crate::command::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::strings::length;
 use crate::command::typed::{bulk, collection, keep, look_up};
@@ -185,12 +185,16 @@ command! {
 impl ReadCommand for ZRandMember {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let places = draw(&self.draw, set.len());
+        let places = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
         let mut drawn = places.into_iter().filter_map(|at| set.at(at));
         Ok(match self.draw.count {
             None => drawn.next().map_or(Reply::Nil, |member| bulk(&member.name)),
-            Some(_) => answer(drawn, self.with_scores),
+            Some(_) => answer(state.meter(), drawn, self.with_scores)?,
         })
+    }
+
+    fn long_from(&self) -> usize {
+        self.draw.long_from()
     }
 }
 
@@ -225,6 +229,8 @@ impl ReadCommand for ZScan {
             }
         };
         let step = |cursor, count| set.walk(cursor, count);
-        Ok(walked(&self.walk, step, |score, found| found.push(Reply::Bulk(text(*score)))))
+        walked(state.meter(), (&self.key, &self.walk), step, |score, found| {
+            found.push(Reply::Bulk(text(*score)))
+        })
     }
 }

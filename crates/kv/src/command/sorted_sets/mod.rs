@@ -9,16 +9,22 @@ pub(super) mod range;
 pub(super) mod select;
 pub(super) mod span;
 
-use crate::Reply;
 use crate::collection::sorted_set::Scored;
 use crate::command::typed::bulk;
+use crate::{Meter, Reply};
 
 /// The answer with these members, and with their scores if they are wanted.
-fn answer<'a>(members: impl Iterator<Item = &'a Scored>, with_scores: bool) -> Reply {
+fn answer<'a>(
+    meter: Meter<'_>,
+    members: impl Iterator<Item = &'a Scored>,
+    with_scores: bool,
+) -> Result<Reply, Reply> {
     let name = |member: &Scored| bulk(&member.name);
     if with_scores {
-        Reply::Pairs(members.map(|one| (name(one), Reply::Double(one.score))).collect())
+        meter
+            .collect_pairs(members.map(|one| (name(one), Reply::Double(one.score))))
+            .map(Reply::Pairs)
     } else {
-        Reply::Array(members.map(name).collect())
+        meter.collect(members.map(name)).map(Reply::Array)
     }
 }

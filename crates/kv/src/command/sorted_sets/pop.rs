@@ -4,6 +4,7 @@ use bytes::Bytes;
 use kontiki_types::LogTime;
 
 use super::blocking::members;
+use crate::budget::ELEMENT_BYTES;
 use crate::collection::sorted_set::{Scored, SortedSet};
 use crate::command::args::{Args, fail, is};
 use crate::command::codec::tagged;
@@ -101,6 +102,7 @@ pub(super) fn take(
         End::Min => 0..count,
         End::Max => set.len() - count..set.len(),
     };
+    state.meter().hold(count as u64 * 2 * ELEMENT_BYTES)?;
     let mut popped: Vec<Scored> = set.range(ranks.clone()).cloned().collect();
     if end == End::Max {
         popped.reverse();

@@ -6,13 +6,14 @@ use bytes::Bytes;
 
 use super::answer;
 use super::range::{By, Range};
-use crate::collection::sorted_set::{Scored, SortedSet};
+use crate::budget::STORE_PASSES;
+use crate::collection::sorted_set::SortedSet;
 use crate::command::args::{Args, integer, is};
 use crate::command::codec::fields;
 use crate::command::declare::{FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::strings::length;
-use crate::command::typed::{grown, look_up};
+use crate::command::typed::{look_up, store};
 use crate::command::{Parsed, error};
 use crate::{Access, AccessMut, EventClass, Reply};
 
@@ -98,11 +99,11 @@ impl ReadCommand for ZRange {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
         let members = set.range(self.selection.ranks(&set));
-        Ok(if self.selection.is_reversed {
-            answer(members.rev(), self.with_scores)
+        if self.selection.is_reversed {
+            answer(state.meter(), members.rev(), self.with_scores)
         } else {
-            answer(members, self.with_scores)
-        })
+            answer(state.meter(), members, self.with_scores)
+        }
     }
 
     fn long_from(&self) -> usize {
@@ -136,9 +137,10 @@ command! {
 impl WriteCommand for ZRangeStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.from)?.unwrap_or_default();
-        let members: Vec<Scored> = set.range(self.selection.ranks(&set)).cloned().collect();
-        let count = members.len();
-        grown(state, &self.to, &SortedSet::of(members), None)?;
+        let ranks = self.selection.ranks(&set);
+        let count = ranks.len();
+        state.meter().scan_elements(&self.from, STORE_PASSES * count, 0)?;
+        store(state, &self.to, &SortedSet::of(set.range(ranks).cloned().collect()))?;
         if count > 0 {
             state.tell(EventClass::SortedSet, "zrangestore", &self.to);
         }

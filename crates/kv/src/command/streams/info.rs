@@ -12,7 +12,7 @@ use crate::command::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::strings::length;
 use crate::command::typed::look_up;
 use crate::command::{Parsed, Read, error};
-use crate::{Access, Kind, Reply};
+use crate::{Access, Kind, Meter, Reply};
 
 pub(super) const XINFO: Entry = Entry::new("xinfo", -2, Group::Stream, "5.0.0")
     .subcommands(&[
@@ -109,7 +109,7 @@ impl ReadCommand for XInfo {
         let stream = stream.ok_or_else(|| error::fixed(error::NO_SUCH_KEY))?;
         match &self.about {
             About::Stream => Ok(map(brief(&stream))),
-            About::All { count } => Ok(map(full(&stream, limit(*count)))),
+            About::All { count } => Ok(map(full(state.meter(), &stream, limit(*count))?)),
             About::Groups => {
                 Ok(Reply::Array(stream.groups().iter().map(|one| group(&stream, one)).collect()))
             }
@@ -180,12 +180,13 @@ fn group(stream: &Stream, group: &Consumers) -> Reply {
     ])
 }
 
-fn full(stream: &Stream, count: usize) -> Facts {
-    let entries = stream.range(Id::ZERO, Id::MAX).take(count).map(entry).collect();
-    let groups = stream.groups().iter().map(|group| full_group(stream, group, count)).collect();
+fn full(meter: Meter<'_>, stream: &Stream, count: usize) -> Result<Facts, Reply> {
+    let entries = meter.collect(stream.range(Id::ZERO, Id::MAX).take(count).map(entry))?;
+    let groups =
+        meter.collect(stream.groups().iter().map(|group| full_group(stream, group, count)))?;
     let mut facts = common(stream);
     facts.extend([("entries", Reply::Array(entries)), ("groups", Reply::Array(groups))]);
-    facts
+    Ok(facts)
 }
 
 fn full_group(stream: &Stream, group: &Consumers, count: usize) -> Reply {

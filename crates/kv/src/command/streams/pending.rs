@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::groups::{IfGroup, no_key_or_group, put_group};
 use super::ids::{first, id, last};
 use super::read::entry;
+use crate::budget::ELEMENT_STEPS;
 use crate::collection::stream::{Group as Consumers, Id, Pending, Stream};
 use crate::command::args::{Args, fail, integer, is};
 use crate::command::codec::{fields, tagged};
@@ -13,7 +14,7 @@ use crate::command::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::strings::length;
 use crate::command::typed::{collection, keep, look_up};
 use crate::command::{Parsed, error, number};
-use crate::{Access, AccessMut, Reply};
+use crate::{Access, AccessMut, Meter, Reply};
 
 pub(super) const XPENDING: Entry = Entry::new("xpending", -3, Group::Stream, "5.0.0")
     .flags(&[Flag::Readonly])
@@ -76,7 +77,12 @@ impl ReadCommand for XPending {
         let group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         Ok(match &self.filter {
             None => summary(&group),
-            Some(filter) => filter.answer(&group, state.now().millis()),
+            Some(filter) => {
+                // IDLE may pass over every pending entry.
+                let scanned = if filter.idle > 0 { group.pending().len() } else { 0 };
+                state.meter().scan(&self.key, scanned as u64 * ELEMENT_STEPS / 16)?;
+                filter.answer(state.meter(), &group, state.now().millis())?
+            }
         })
     }
 
@@ -104,7 +110,7 @@ fn summary(group: &Consumers) -> Reply {
 }
 
 impl Filter {
-    fn answer(&self, group: &Consumers, now: u64) -> Reply {
+    fn answer(&self, meter: Meter<'_>, group: &Consumers, now: u64) -> Result<Reply, Reply> {
         let wanted: Vec<&Pending> = match &self.consumer {
             None => {
                 let (start, end) = (group.place(self.first), group.pending().len());
@@ -112,7 +118,7 @@ impl Filter {
             }
             Some(consumer) => {
                 let Some(consumer) = group.consumer(consumer) else {
-                    return Reply::Array(Vec::new());
+                    return Ok(Reply::Array(Vec::new()));
                 };
                 let start = consumer.pending.partition_point(|id| *id < self.first);
                 let ids = consumer.pending.range(start..consumer.pending.len());
@@ -127,7 +133,7 @@ impl Filter {
                 Reply::Integer(pending.times),
             ])
         };
-        Reply::Array(wanted.into_iter().map(entry).collect())
+        meter.collect(wanted.into_iter().map(entry)).map(Reply::Array)
     }
 
     fn choose<'a>(&self, from: impl Iterator<Item = &'a Pending>, now: u64) -> Vec<&'a Pending> {
@@ -286,7 +292,8 @@ impl WriteCommand for XClaim {
                 given: self.given.time(now),
                 times: self.times.unwrap_or(times.wrapping_add(i64::from(!self.is_short))),
             });
-            claimed.push(if self.is_short { Reply::Bulk(id.text()) } else { entry(found) });
+            let reply = if self.is_short { Reply::Bulk(id.text()) } else { entry(found) };
+            claimed.push(state.meter().element(reply)?);
         }
         put_group(state, (&self.key, &mut stream), group, &self.consumer);
         keep(state, &self.key, &stream, expires);
@@ -373,9 +380,14 @@ impl WriteCommand for XAutoClaim {
                 let times = pending.times.wrapping_add(i64::from(!self.is_short));
                 let consumer = self.consumer.clone();
                 group.set(Pending { id: pending.id, consumer, given: now, times });
-                claimed.push(if self.is_short { text } else { entry(found) });
+                claimed.push(state.meter().element(if self.is_short {
+                    text
+                } else {
+                    entry(found)
+                })?);
             }
         }
+        state.meter().scan(&self.key, attempts * ELEMENT_STEPS)?;
         let next = rest.next().map_or(Id::ZERO, |pending| pending.id);
         put_group(state, (&self.key, &mut stream), group, &self.consumer);
         keep(state, &self.key, &stream, expires);

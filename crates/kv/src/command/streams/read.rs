@@ -92,9 +92,9 @@ impl ReadCommand for XRange {
         let entries = stream.range(self.first, self.last);
         let count = limit(self.count);
         Ok(Reply::Array(if self.is_backward {
-            entries.rev().take(count).map(entry).collect()
+            state.meter().collect(entries.rev().take(count).map(entry))?
         } else {
-            entries.take(count).map(entry).collect()
+            state.meter().collect(entries.take(count).map(entry))?
         }))
     }
 
@@ -159,7 +159,7 @@ impl ReadCommand for XRead {
         for (key, after) in &self.streams {
             let stream = look_up::<Stream>(state, key)?.unwrap_or_default();
             let entries = stream.after(after.id(&stream)?).take(limit(self.count));
-            let entries: Vec<_> = entries.map(entry).collect();
+            let entries = state.meter().collect(entries.map(entry))?;
             if !entries.is_empty() {
                 found.push((Reply::Bulk(name(key)), Reply::Array(entries)));
             }

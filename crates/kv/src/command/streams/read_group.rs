@@ -12,7 +12,7 @@ use crate::command::declare::{WriteCommand, command};
 use crate::command::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::keyspace::name;
 use crate::command::typed::{collection, keep, look_up};
-use crate::{Access, AccessMut, Reply};
+use crate::{Access, AccessMut, Meter, Reply};
 
 pub(super) const XREADGROUP: Entry = Entry::new("xreadgroup", -7, Group::Stream, "5.0.0")
     .flags(&[Flag::Write, Flag::Blocking, Flag::MovableKeys])
@@ -72,10 +72,10 @@ impl WriteCommand for XReadGroup {
             let Some((mut stream, expires)) = collection::<Stream>(state, key)? else { continue };
             let Some(mut group) = stream.group(&self.group) else { continue };
             let entries = match after {
-                After::Id { id } => self.again(&stream, &mut group, *id, now),
+                After::Id { id } => self.again(state.meter(), &stream, &mut group, *id, now)?,
                 // Only who is given something is noted.
                 _ if stream.after(group.last).len() == 0 => continue,
-                _ => self.next(&stream, &mut group, now),
+                _ => self.next(state.meter(), &stream, &mut group, now)?,
             };
             found.push((Reply::Bulk(name(key)), Reply::Array(entries)));
             put_group(state, (key, &mut stream), group, &self.consumer);
@@ -114,7 +114,13 @@ impl XReadGroup {
     }
 
     /// Gives the consumer entries that are new to the group.
-    fn next(&self, stream: &Stream, group: &mut Consumers, now: u64) -> Vec<Reply> {
+    fn next(
+        &self,
+        meter: Meter<'_>,
+        stream: &Stream,
+        group: &mut Consumers,
+        now: u64,
+    ) -> Result<Vec<Reply>, Reply> {
         group.see(&self.consumer, now);
         let new = stream.after(group.last).take(limit(self.count));
         let give = |found: &stream::Entry| {
@@ -125,13 +131,20 @@ impl XReadGroup {
             }
             entry(found)
         };
-        new.map(give).collect()
+        meter.collect(new.map(give))
     }
 
     /// Gives the consumer again what is pending with it.
-    fn again(&self, stream: &Stream, group: &mut Consumers, after: Id, now: u64) -> Vec<Reply> {
+    fn again(
+        &self,
+        meter: Meter<'_>,
+        stream: &Stream,
+        group: &mut Consumers,
+        after: Id,
+        now: u64,
+    ) -> Result<Vec<Reply>, Reply> {
         group.see(&self.consumer, now);
-        let Some(consumer) = group.consumer(&self.consumer).cloned() else { return Vec::new() };
+        let Some(consumer) = group.consumer(&self.consumer).cloned() else { return Ok(Vec::new()) };
         let start = consumer.pending.partition_point(|id| *id <= after);
         let ids = consumer.pending.range(start..consumer.pending.len());
         let give = |id: &Id| match (stream.get(*id), group.get(*id).cloned()) {
@@ -141,6 +154,6 @@ impl XReadGroup {
             }
             _ => Reply::Array(vec![Reply::Bulk(id.text()), Reply::NilArray]),
         };
-        ids.take(limit(self.count)).map(give).collect()
+        meter.collect(ids.take(limit(self.count)).map(give))
     }
 }

@@ -1,0 +1,68 @@
+//! Key validation: which keys a client may name, and which keys a replica can store.
+//!
+//! Keys are checked twice. The front ends check a client's keys before the database's prefix is added,
+//! since only there a reserved prefix can be told from one of ours. Replicas check the stored form at
+//! apply, so that no entry can hand the state engine a key that it cannot hold.
+
+use kontiki_types::{Level, is_reserved, split_key};
+
+use crate::Reply;
+use crate::command::{Write, error};
+use crate::page_key::PageKey;
+
+/// The longest key that a client can create, without the prefix of its database.
+pub const KEY_BYTES_MAX: usize = 60_000;
+
+/// The longest key that a store may hold. Scripts of cluster version 2 could create keys beyond
+/// [`KEY_BYTES_MAX`], and those can still be read, deleted and restored.
+pub const STORED_KEY_BYTES_MAX: usize = 65_000;
+
+/// The longest row key that releases of cluster version 2 could commit.
+pub(crate) const VERSION_2_ROW_KEY_BYTES_MAX: usize = 65_000;
+
+const RESERVED: &str = "ERR keys that begin with these bytes are reserved";
+
+/// Checks a key that a client wants to create, as the client spells it.
+///
+/// # Errors
+/// The error reply: the key is too long, or it has a reserved prefix.
+pub fn check_client_key(key: &[u8]) -> Result<(), Reply> {
+    check_key(key, KEY_BYTES_MAX)
+}
+
+/// Checks a key that a client wants to read, watch or delete, as the client spells it.
+///
+/// # Errors
+/// As [`check_client_key`], with the length that a stored key may have.
+pub fn check_existing_key(key: &[u8]) -> Result<(), Reply> {
+    check_key(key, STORED_KEY_BYTES_MAX)
+}
+
+fn check_key(key: &[u8], bytes_max: usize) -> Result<(), Reply> {
+    if is_reserved(key) {
+        return Err(error::fixed(RESERVED));
+    }
+    if key.len() > bytes_max {
+        let line =
+            format!("ERR a key has {} bytes, more than the limit of {KEY_BYTES_MAX}", key.len());
+        return Err(Reply::Error(line.into()));
+    }
+    Ok(())
+}
+
+/// Returns the error for a logged write with a key that no replica may store.
+pub(crate) fn refusal_at_apply(write: &Write, level: Level) -> Option<Reply> {
+    // Earlier versions counted the prefix, and their logs must replay with the same effects.
+    let is_legacy = level < Level::THIRD;
+    let bytes_max = if is_legacy { KEY_BYTES_MAX } else { STORED_KEY_BYTES_MAX };
+    let (mut longest, mut is_of_page) = (0, false);
+    write.each_key(&mut |key| {
+        longest = longest.max(if is_legacy { key.len() } else { split_key(key).1.len() });
+        is_of_page |= PageKey::is_one(key);
+    });
+    if longest > bytes_max {
+        let line = format!("ERR a key of {longest} bytes is longer than {KEY_BYTES_MAX}");
+        return Some(Reply::Error(line.into()));
+    }
+    is_of_page.then(|| error::fixed(RESERVED))
+}

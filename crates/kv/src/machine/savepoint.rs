@@ -1,0 +1,80 @@
+//! Savepoints: how a write that exceeds its [budget](crate::budget) fails as a whole.
+//!
+//! Commands change the overlay and the slot table directly. Both keep an undo log while a savepoint is
+//! set, so a write costs one execution, and only a failed one pays for the rollback.
+//!
+//! Invariant: after a rollback the logical state is that of the savepoint, key versions included.
+//! Blocked and tracking clients may still be woken for the keys, which is harmless.
+
+use super::Machine;
+use crate::batch::Batch;
+use crate::budget::{Budget, Scope, Usage};
+use crate::command::Write;
+use crate::expiry::ExpiryCursor;
+use crate::tallies::Tallies;
+use crate::{MachineError, Reply, Store};
+
+/// The state that has no undo log of its own.
+pub(super) struct Savepoint {
+    generation: u64,
+    next_due: u64,
+    events: usize,
+}
+
+impl<S: Store> Machine<S> {
+    /// Runs `execute` for `write` within the budget of its entry. Returns the result, or the error reply
+    /// if the budget was exceeded and everything was rolled back.
+    pub(super) fn within_budget<T>(
+        &mut self,
+        budget: Option<Budget>,
+        write: &Write,
+        execute: impl FnOnce(&mut Batch<'_, S>) -> T,
+    ) -> Result<Result<T, Reply>, MachineError> {
+        let scope = match write {
+            _ if budget.is_none() => Scope::Unbudgeted,
+            Write::Exec { .. } | Write::Transaction { .. } => Scope::Transaction,
+            _ => Scope::Command,
+        };
+        let usage = Usage::new(budget.unwrap_or(Budget::STANDARD), scope);
+        let savepoint = budget.map(|_| self.savepoint(scope == Scope::Transaction));
+        let mut batch = self.batch();
+        batch.meter = usage.meter();
+        let result = execute(&mut batch);
+        batch.failed.take().map_or(Ok(()), Err)?;
+        self.effort = self.effort.saturating_add(usage.effort());
+        match (usage.refusal(), savepoint) {
+            (Some(refusal), Some(savepoint)) => {
+                self.roll_back(savepoint);
+                Ok(Err(refusal))
+            }
+            _ => {
+                self.overlay.release();
+                self.tables.slots.release();
+                Ok(Ok(result))
+            }
+        }
+    }
+
+    /// Sets a savepoint. A single in-place update always fits its budget, so only a write of several
+    /// commands has to keep a copy of the collection.
+    pub(super) fn savepoint(&mut self, has_several_commands: bool) -> Savepoint {
+        self.overlay.begin(has_several_commands);
+        self.tables.slots.begin();
+        Savepoint {
+            generation: self.tables.generation,
+            next_due: self.next_due,
+            events: self.events.told.len(),
+        }
+    }
+
+    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
+        self.overlay.roll_back();
+        self.tables.slots.roll_back();
+        self.tables.generation = savepoint.generation;
+        self.next_due = savepoint.next_due;
+        self.events.told.truncate(savepoint.events);
+        // These caches are rebuilt from the store on demand.
+        self.tallies = Tallies::default();
+        self.expiry_cursor = ExpiryCursor::default();
+    }
+}

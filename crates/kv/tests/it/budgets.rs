@@ -1,0 +1,327 @@
+//! Budgets of memory and work: what exceeds them fails as a whole, and old entries keep their effects.
+
+use bytes::Bytes;
+use kontiki_kv::command::{self, Parsed, parse};
+use kontiki_kv::{Limit, Machine, MemStore, Proposal, Reply, Store, Verdict};
+use kontiki_types::{Index, Level, LogId, LogTime, Slot, Term};
+
+use crate::group::{Group, Write, bulk, parsed};
+use crate::requests::{FAMILIES, Random, request};
+
+const BYTES: &str = "command-bytes-max";
+const WORK: &str = "command-work-max";
+
+/// How an entry was logged.
+#[derive(Clone, Copy, PartialEq)]
+enum Logged {
+    /// By cluster version 2.
+    WithoutBudget,
+    Standard,
+    /// With 1 MiB and a million steps, so that tests need little data.
+    Small,
+}
+
+fn payload(connection: u64, write: &command::Write, logged: Logged) -> Bytes {
+    let proposal = Write::of(connection, 1, Slot::default(), write).proposal().to_bytes();
+    let level = if logged == Logged::WithoutBudget { Level::SECOND } else { Level::THIRD };
+    let mut payload = Proposal::for_log(&proposal, level);
+    if logged == Logged::Small {
+        *payload.last_chunk_mut().unwrap() = [20, 20];
+    }
+    payload.into()
+}
+
+fn entries(
+    group: &Group,
+    writes: &[command::Write],
+    logged: Logged,
+) -> Vec<(LogId, Option<Bytes>)> {
+    let indexes = group.machine.applied().index.0 + 1..;
+    let entry =
+        |(index, write)| (LogId::new(Term(1), Index(index)), Some(payload(index, write, logged)));
+    indexes.zip(writes).map(entry).collect()
+}
+
+/// Applies the writes as one batch, and returns their replies.
+fn apply(group: &mut Group, writes: &[command::Write], logged: Logged) -> Vec<Reply> {
+    let (entries, mut outcomes) = (entries(group, writes, logged), Vec::new());
+    group.machine.apply(&entries, &mut outcomes).unwrap();
+    let reply = |verdict| match verdict {
+        Verdict::Done(reply) => reply,
+        other => panic!("{other:?}"),
+    };
+    outcomes.into_iter().map(|outcome| reply(outcome.verdict)).collect()
+}
+
+fn exec(commands: impl IntoIterator<Item = Parsed>) -> command::Write {
+    command::Write::Exec { watched: Vec::new(), commands: commands.into_iter().collect() }
+}
+
+/// A transaction that sets `marker` and then runs `request` for each number, which replaces `#`.
+fn repeated(request: &str, times: usize) -> command::Write {
+    let each = (0..times).map(|nth| parsed(&request.replace('#', &nth.to_string())));
+    exec([parsed("SET marker 1")].into_iter().chain(each))
+}
+
+fn words(count: usize, word: impl Fn(usize) -> String) -> String {
+    (0..count).map(word).collect::<Vec<_>>().join(" ")
+}
+
+#[track_caller]
+fn assert_names(reply: &Reply, limit: &str, case: &str) {
+    let Reply::Error(line) = reply else { panic!("{case:.60} fits the budget") };
+    assert!(String::from_utf8_lossy(line).contains(limit), "{case:.60}: {line:?}");
+}
+
+/// The rows of keys, pages and expiries. Completion records are not among them.
+fn data(group: &Group) -> Vec<(Bytes, Bytes)> {
+    let rows = group.machine.store().rows().filter(|(key, _)| key[0] >= 0x20);
+    rows.map(|(key, row)| (Bytes::copy_from_slice(key), row.to_bytes())).collect()
+}
+
+/// A string of 64 KiB, and a collection of each kind with 2,000 elements.
+fn filled() -> Group {
+    let mut group = Group::new();
+    group.apply(&[Proposal::level(LogTime(0), Level::THIRD)]);
+    group.run("SETRANGE string 65535 x");
+    group.run(&format!("RPUSH list {}", words(2000, |nth| format!("{nth}"))));
+    group.run(&format!("SADD set {}", words(2000, |nth| format!("member{nth}"))));
+    group.run(&format!("HSET hash {}", words(2000, |nth| format!("field{nth} value"))));
+    group.run(&format!("ZADD zset {}", words(2000, |nth| format!("{nth} member{nth}"))));
+    group.run(&format!("XADD stream 1 {}", words(1000, |nth| format!("field{nth} value"))));
+    group.run("XGROUP CREATE stream readers 0");
+    group.run("PFADD hll a b c");
+    group.run(&format!("SET {} v", "a".repeat(4000)));
+    group
+}
+
+#[test]
+fn a_transaction_beyond_its_budget_has_no_effect() {
+    let cases = [
+        ("GET string", BYTES),
+        ("GETEX string EX 100", BYTES),
+        ("SETRANGE new# 65535 x", BYTES),
+        ("SETBIT new# 500000 1", BYTES),
+        ("COPY string new#", BYTES),
+        ("COPY list new#", BYTES),
+        ("DUMP string", BYTES),
+        ("LRANGE list 0 -1", BYTES),
+        ("SMEMBERS set", BYTES),
+        ("HGETALL hash", BYTES),
+        ("ZRANGE zset 0 -1 WITHSCORES", BYTES),
+        ("XRANGE stream - +", BYTES),
+        ("BITCOUNT string", WORK),
+        ("SORT list LIMIT 0 1", WORK),
+        ("SINTERCARD 2 set set", WORK),
+        ("ZUNIONSTORE new 1 zset", WORK),
+        ("LREM list 0 absent", WORK),
+        ("LPOS list absent", WORK),
+        ("SSCAN set 0 COUNT 9999 MATCH absent", WORK),
+        ("PFCOUNT hll hll", WORK),
+    ];
+    let mut group = filled();
+    let before = data(&group);
+    for (request, limit) in cases {
+        let replies = apply(&mut group, &[repeated(request, 1000)], Logged::Small);
+        assert_names(&replies[0], limit, request);
+        assert!(data(&group) == before, "{request} has changed the state");
+    }
+}
+
+#[test]
+fn one_command_cannot_multiply_its_keys_or_options() {
+    let many = |word: &str| words(20_000, |_| word.to_owned());
+    let cases = [
+        (format!("MGET {}", many("string")), BYTES),
+        (format!("XREAD STREAMS {} {}", many("stream"), many("0")), BYTES),
+        (format!("XCLAIM stream readers me 0 {} FORCE", many("1-0")), BYTES),
+        (format!("SUNION {}", many("set")), WORK),
+        (format!("SINTERSTORE new {}", many("set")), WORK),
+        (format!("ZUNIONSTORE new 20000 {}", many("zset")), WORK),
+        (format!("ZDIFF 20000 {}", many("zset")), WORK),
+        (format!("SORT list {}", many("GET #")), WORK),
+        (format!("SORT list {} STORE new", many("GET absent*")), WORK),
+        (format!("BITOP XOR new {} {}", many("string"), many("string string string")), WORK),
+        (format!("KEYS *[{}a]b", "x".repeat(100_000)), WORK),
+        (format!("SCAN 0 COUNT 99 MATCH *[{}a]b", "x".repeat(100_000)), WORK),
+    ];
+    let mut group = filled();
+    let before = data(&group);
+    for (request, limit) in &cases {
+        let reply = match parsed(request) {
+            Parsed::Read(read) => group.ask(&read),
+            Parsed::Write(write) => apply(&mut group, &[write], Logged::Standard).remove(0),
+        };
+        assert_names(&reply, limit, request);
+        assert!(data(&group) == before, "{request:.60} has changed the state");
+    }
+    group.run(&format!("SADD wide {}", "x".repeat(1 << 20)));
+    assert_names(&group.query("SRANDMEMBER wide -1000000"), BYTES, "SRANDMEMBER");
+}
+
+#[test]
+fn work_in_proportion_to_the_data_or_the_request_fits() {
+    let mut group = filled();
+    for request in ["SETBIT string # 1", "GETBIT string #", "SADD set new#", "LREM list 1 #"] {
+        let replies = apply(&mut group, &[repeated(request, 1000)], Logged::Small);
+        assert!(matches!(replies[0], Reply::Array(_)), "{request}: {:?}", replies[0]);
+    }
+    // Each of these takes more than the small budget.
+    for request in
+        ["SORT list STORE new", "ZUNIONSTORE new 2 zset set", "ZDIFFSTORE new 2 set zset"]
+    {
+        let Parsed::Write(write) = parsed(request) else { panic!("{request}") };
+        let replies = apply(&mut group, &[write], Logged::Small);
+        assert!(matches!(replies[0], Reply::Integer(1..)), "{request}: {:?}", replies[0]);
+    }
+}
+
+#[test]
+fn a_single_write_whose_reply_is_too_large_has_no_effect() {
+    let mut group = filled();
+    group.run(&format!("RPUSH queue {}", words(20, |_| "x".repeat(1 << 16))));
+    let replies = apply(&mut group, &[crate::group::write("LPOP queue 10")], Logged::Small);
+    assert_names(&replies[0], BYTES, "LPOP");
+    assert_eq!(group.query("LLEN queue"), Reply::Integer(20));
+}
+
+#[test]
+fn an_entry_without_a_budget_keeps_its_effects_and_loses_only_an_oversized_reply() {
+    let mut group = filled();
+    let reads = (0..4000).map(|_| parsed("GET string"));
+    let write = exec([parsed("INCR n")].into_iter().chain(reads).chain([parsed("LPOP list 5")]));
+    let replies = apply(&mut group, &[write], Logged::WithoutBudget);
+    assert_names(&replies[0], "its writes took effect", "GET");
+    assert_eq!((group.query("GET n"), group.query("LLEN list")), (bulk("1"), Reply::Integer(1995)));
+
+    let writes = [repeated("SETRANGE new# 8000000 x", 20)];
+    assert_names(&apply(&mut group, &writes, Logged::Standard)[0], BYTES, "SETRANGE");
+    let replies = apply(&mut group, &writes, Logged::WithoutBudget);
+    assert!(matches!(&replies[0], Reply::Array(replies) if replies.len() == 21));
+    assert_eq!(group.query("STRLEN new19"), Reply::Integer(8_000_001));
+}
+
+#[test]
+fn a_batch_ends_once_its_effects_are_large() {
+    let mut group = Group::new();
+    let writes: Vec<_> =
+        (0..20).map(|nth| crate::group::write(&format!("SETRANGE k{nth} 4194303 x"))).collect();
+    let (entries, mut outcomes) = (entries(&group, &writes, Logged::Standard), Vec::new());
+    let count = group.machine.apply_prefix(&entries, &mut outcomes).unwrap();
+    assert_eq!((count, outcomes.len(), group.machine.applied().index), (4, 4, Index(4)));
+    group.machine.apply(&entries[count..], &mut outcomes).unwrap();
+    assert_eq!(group.query("DBSIZE"), Reply::Integer(20));
+}
+
+/// Two replicas apply the same random writes. One also gets transactions that exceed their budget, in the
+/// same batches; the other gets no-ops in their place, and restarts now and then.
+#[test]
+fn a_rollback_leaves_no_trace() {
+    for seed in 0..12 {
+        let mut random = Random(seed);
+        let (mut tested, mut model) = (filled(), filled());
+        let limit = Limit { bytes: u64::MAX / 2, ..Limit::default() };
+        tested.machine.set_limit(limit);
+        for round in 0..12 {
+            let mut commands = |count: u64| -> Vec<Parsed> {
+                let large = [
+                    "RPUSH list x",
+                    "LPOP list 300",
+                    "SADD set y",
+                    "SPOP set 200",
+                    "DEL hash",
+                    "HSET hash f v",
+                    "RENAME zset other",
+                    "RENAME other zset",
+                    "ZADD zset 1 z",
+                    "EXPIRE set 1000",
+                    "COPY list copy REPLACE",
+                    "MOVE copy 1",
+                ];
+                let mut one = |_| match random.below(2) {
+                    0 => Some(parsed(random.pick(&large))),
+                    _ => {
+                        let family = &FAMILIES[random.below(FAMILIES.len() as u64) as usize];
+                        parse(&request(family, &mut random), 7).ok()
+                    }
+                };
+                let all = (0..count).filter_map(&mut one);
+                all.filter(|command| !matches!(command.spread(), command::Spread::Everywhere))
+                    .collect()
+            };
+            let (before, mut undone, after) = (exec(commands(6)), commands(12), exec(commands(6)));
+            if round % 4 == 0 {
+                undone.insert(undone.len() / 2, parsed("FLUSHALL"));
+            }
+            undone.extend((0..20).map(|nth| parsed(&format!("SETRANGE new{nth} 65535 x"))));
+            let batch = [before, exec(undone), after];
+            let mut log = entries(&tested, &batch, Logged::Standard);
+            log[1].1 = Some(payload(log[1].0.index.0, &batch[1], Logged::Small));
+            let (mut outcomes, mut expected) = (Vec::new(), Vec::new());
+            tested.machine.apply(&log, &mut outcomes).unwrap();
+            log[1].1 = Some(payload(log[1].0.index.0, &exec([]), Logged::Small));
+            model.machine.apply(&log, &mut expected).unwrap();
+
+            let case = format!("seed {seed}, round {round}");
+            assert!(matches!(outcomes[1].verdict, Verdict::Done(Reply::Error(_))), "{case}");
+            assert_eq!(outcomes[2], expected[2], "{case}");
+            assert!(data(&tested) == data(&model), "{case}");
+            model.machine = model.reopened();
+            model.machine.set_limit(limit);
+            for machine in [&mut tested.machine, &mut model.machine] {
+                while machine.count_expiring().unwrap() {}
+            }
+            assert_eq!(
+                tested.machine.key_counts().unwrap(),
+                model.machine.key_counts().unwrap(),
+                "{case}"
+            );
+        }
+        assert_eq!(tested.reopened().state_hash().unwrap(), tested.hash());
+    }
+}
+
+/// Whether a write fits must not depend on what a replica has cached, nor on how the log is batched.
+#[test]
+fn replicas_agree_on_where_the_budget_ends() {
+    let setup = [
+        format!("RPUSH small {}", words(200, |_| "x".to_owned())),
+        format!("HSET medium {}", words(100, |nth| format!("field{nth} {}", "v".repeat(20)))),
+    ];
+    for request in ["COPY small new#", "COPY medium new#", "HGETALL medium", "COPY list new#"] {
+        let mut seen = Vec::new();
+        for times in (0..48).map(|step| 1.2_f64.powi(step) as usize) {
+            let mut writes: Vec<_> = setup.iter().map(|line| crate::group::write(line)).collect();
+            writes.push(repeated(request, times));
+            let (mut warm, mut cold) = (small(), small());
+            let in_one_batch = apply(&mut warm, &writes, Logged::Small).pop();
+            apply(&mut cold, &writes[..2], Logged::Small);
+            cold.machine = from_bytes(&cold);
+            assert!(
+                apply(&mut cold, &writes[2..], Logged::Small).pop() == in_one_batch,
+                "{request} × {times}"
+            );
+            seen.push(matches!(in_one_batch, Some(Reply::Error(_))));
+            if seen.ends_with(&[true]) {
+                break;
+            }
+        }
+        assert_eq!((seen.first(), seen.last()), (Some(&false), Some(&true)), "{request}");
+    }
+}
+
+fn small() -> Group {
+    let mut group = Group::new();
+    group.run(&format!("RPUSH list {}", words(40, |_| "x".repeat(500))));
+    group
+}
+
+/// A machine whose rows are all in their serialized form, as after reading them from a disk.
+fn from_bytes(group: &Group) -> Machine<MemStore> {
+    let rows = group.machine.store().rows();
+    let mut rows =
+        rows.map(|(key, row)| (Bytes::copy_from_slice(key), Some(row.to_bytes().into()))).collect();
+    let mut store = MemStore::new();
+    store.commit(&mut rows, group.machine.applied()).unwrap();
+    Machine::open(store).unwrap()
+}
