@@ -76,10 +76,29 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         batch: &'a [(LogId, Option<Bytes>)],
         done: &mut Done<E, D>,
     ) -> Result<&'a [(LogId, Option<Bytes>)], Trouble> {
+        let Some(machine) = self.machines().get(group) else { return Ok(&[]) };
+        let applied = machine.applied().index;
+        let mut count = self.apply_prefix(group, batch, done)?;
+        while count < batch.len() {
+            count += self.apply_prefix(group, &batch[count..], done)?;
+        }
+        Ok(&batch[batch.partition_point(|(id, _)| id.index <= applied)..])
+    }
+
+    /// Applies the entries of a batch that fit into one commit, and returns how many it is done with.
+    ///
+    /// # Errors
+    /// As [`Stage::apply`].
+    pub fn apply_prefix(
+        &mut self,
+        group: GroupId,
+        batch: &[(LogId, Option<Bytes>)],
+        done: &mut Done<E, D>,
+    ) -> Result<usize, Trouble> {
         self.prepare(group);
         let waits_for_disk = self.waits_for_disk();
         // What follows the removal of the replica has no state to go to.
-        let Some(machine) = self.machines_mut().get_mut(group) else { return Ok(&[]) };
+        let Some(machine) = self.machines_mut().get_mut(group) else { return Ok(batch.len()) };
         let before = Before::of(machine);
         // Entries that were handed out before a snapshot took their place.
         let known = batch.iter().take_while(|(id, _)| id.index <= before.applied).count();
@@ -89,9 +108,10 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             machine.prefetch_replaced(new);
         }
         let mut outcomes = Vec::new();
-        machine.apply(new, &mut outcomes).map_err(|error| Trouble::of(group, &error))?;
+        let count =
+            machine.apply_prefix(new, &mut outcomes).map_err(|error| Trouble::of(group, &error))?;
         self.tell(group, &before, outcomes, done);
-        Ok(new)
+        Ok(known + count)
     }
 
     /// Lends the state of a group, for an entry that takes long.

@@ -116,6 +116,10 @@ fn weight(entry: &Entry<Bytes>) -> usize {
     command_bytes(entry).saturating_add(ENTRY_WEIGHT)
 }
 
+fn payload_bytes(batch: &[(LogId, Option<Bytes>)]) -> usize {
+    batch.iter().filter_map(|(_, command)| Some(command.as_ref()?.len())).sum()
+}
+
 /// A part of the work that was given to the thread, with how much of that is done after it.
 type Piece = (Work, usize);
 
@@ -223,7 +227,7 @@ pub(crate) struct ApplyHandle {
 
 /// The stage as the event loop may use it, whatever its engine.
 trait Inline: Send + Sync {
-    /// Does the work and adds what came of it to `out`; gives it back if the stage is taken.
+    /// Does the work and adds what came of it to `out`; gives back what the thread has to do.
     fn try_do(&self, work: Vec<Work>, out: &mut Vec<Input>) -> Result<(), Vec<Work>>;
 }
 
@@ -266,11 +270,14 @@ impl<E: Engine> Inline for Mutex<ApplyStage<E>> {
             return Err(work);
         }
         stage.is_inline = true;
-        // Nothing of it takes long.
-        stage.carry_out(work);
+        // Nothing of it takes long, but small entries may turn out to have large effects.
+        let left = stage.carry_out(work);
         stage.is_inline = false;
         out.append(&mut stage.out);
-        Ok(())
+        match left {
+            Some((_, left)) => Err(left),
+            None => Ok(()),
+        }
     }
 }
 
@@ -411,59 +418,80 @@ impl<E: Engine> ApplyStage<E> {
         self.stage.takes_long(group, entry.id, command)
     }
 
-    /// Does the work, in order; what came of it is in `out`. If an entry takes long, the state of its group is lent: then
-    /// what is left of the work is returned.
+    /// Does the work, in order; what came of it is in `out`. Stops at an entry that takes long, or behind
+    /// a batch with large effects, and returns what is left. The stage's thread has then lent the group's
+    /// state, so that other groups are served meanwhile.
     fn carry_out(&mut self, work: Vec<Work>) -> Option<(GroupId, Vec<Work>)> {
         let mut queue = work.into_iter().peekable();
         while let Some(work) = queue.next() {
-            let mut long = None;
-            let done = match work {
-                Work::Apply { group, entries } => {
-                    let mut batch = std::mem::take(&mut self.scratch);
-                    batch.clear();
-                    long = self.collect(group, entries, &mut batch);
+            let group = work.group();
+            let left = match work {
+                Work::Apply { entries, .. } => {
                     // Everything that waits for the same group is applied as one.
-                    let same = |next: &Work| matches!(next, Work::Apply { group: other, .. } if *other == group);
-                    while long.is_none()
-                        && let Some(Work::Apply { entries, .. }) = queue.next_if(same)
-                    {
-                        long = self.collect(group, entries, &mut batch);
+                    let mut all = vec![entries];
+                    let same =
+                        |next: &Work| matches!(next, Work::Apply { .. }) && next.group() == group;
+                    while let Some(Work::Apply { entries, .. }) = queue.next_if(same) {
+                        all.push(entries);
                     }
-                    let done = self.apply(group, &batch);
-                    self.scratch = batch;
-                    done
+                    self.apply(group, all)
                 }
-                other => self.other(other),
+                other => self.other(other).map(|()| Vec::new()),
             };
             self.hand_on();
-            if let Err(trouble) = done {
-                error!(%trouble, "the apply stage cannot go on");
-                self.out.push(Input::Trouble(trouble));
-                return None;
+            let mut left = match left {
+                Ok(left) if left.is_empty() => continue,
+                Ok(left) => left,
+                Err(trouble) => {
+                    error!(%trouble, "the apply stage cannot go on");
+                    self.out.push(Input::Trouble(trouble));
+                    return None;
+                }
+            };
+            if !self.is_inline {
+                if !self.lend(group, &left[0].take(1)) {
+                    continue;
+                }
+                left[0] = left[0].skip(1);
             }
-            if let Some((group, entries)) = long
-                && self.lend(group, &entries.take(1))
-            {
-                let rest = entries.skip(1);
-                let rest = (!rest.is_empty()).then_some(Work::Apply { group, entries: rest });
-                return Some((group, rest.into_iter().chain(queue).collect()));
-            }
+            let left = left.into_iter().filter(|entries| !entries.is_empty());
+            let left = left.map(|entries| Work::Apply { group, entries });
+            return Some((group, left.chain(queue).collect()));
         }
         None
     }
 
-    /// Adds entries to a batch. Returns those from the first one on that takes long.
-    fn collect(
+    /// Applies one batch from the front of `all`, and returns the entries that are left.
+    fn apply(
         &mut self,
         group: GroupId,
-        entries: Entries<Bytes>,
-        batch: &mut Vec<(LogId, Option<Bytes>)>,
-    ) -> Option<(GroupId, Entries<Bytes>)> {
-        // What the event loop does was looked at before.
-        let takes_long = |entry: &Entry<Bytes>| !self.is_inline && self.takes_long(group, entry);
-        let long = entries.iter().position(takes_long);
-        self.stage.collect(group, &entries.take(long.unwrap_or(entries.len())), batch);
-        long.map(|at| (group, entries.skip(at)))
+        mut all: Vec<Entries<Bytes>>,
+    ) -> Result<Vec<Entries<Bytes>>, Trouble> {
+        let mut batch = std::mem::take(&mut self.scratch);
+        batch.clear();
+        for entries in &all {
+            // What the event loop does was looked at before.
+            let takes_long =
+                |entry: &Entry<Bytes>| !self.is_inline && self.takes_long(group, entry);
+            let long = entries.iter().position(takes_long);
+            self.stage.collect(group, &entries.take(long.unwrap_or(entries.len())), &mut batch);
+            if long.is_some() {
+                break;
+            }
+        }
+        let applied = self.apply_batch(group, &batch);
+        self.scratch = batch;
+        let mut applied = applied?;
+        all.retain_mut(|entries| {
+            let count = applied.min(entries.len());
+            applied -= count;
+            let is_left = count < entries.len();
+            if is_left {
+                *entries = entries.skip(count);
+            }
+            is_left
+        });
+        Ok(all)
     }
 
     /// Has an entry applied by the thread for long writes.
@@ -584,13 +612,21 @@ impl<E: Engine> ApplyStage<E> {
         done
     }
 
-    fn apply(&mut self, group: GroupId, batch: &[(LogId, Option<Bytes>)]) -> Result<(), Trouble> {
+    /// Applies as much of a batch as fits into one commit, and returns the number of entries.
+    fn apply_batch(
+        &mut self,
+        group: GroupId,
+        batch: &[(LogId, Option<Bytes>)],
+    ) -> Result<usize, Trouble> {
         if batch.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
-        let begun = self.begin(group, batch);
-        self.stage.apply(group, batch, &mut self.done)?;
-        self.tell_applied(group, &begun)
+        let mut begun = self.begin(group, batch);
+        let count = self.stage.apply_prefix(group, batch, &mut self.done)?;
+        if count < batch.len() {
+            (begun.entries, begun.bytes) = (count, payload_bytes(&batch[..count]));
+        }
+        self.tell_applied(group, &begun).map(|()| count)
     }
 
     /// Prepares a state for entries.
@@ -606,8 +642,7 @@ impl<E: Engine> ApplyStage<E> {
             machine.leave_litter(self.is_inline);
             machine.note_touched(!messages.tracking().is_off());
         }
-        let bytes = batch.iter().filter_map(|(_, command)| Some(command.as_ref()?.len())).sum();
-        Begun { at, entries: batch.len(), bytes, litter }
+        Begun { at, entries: batch.len(), bytes: payload_bytes(batch), litter }
     }
 
     /// Tells of a state what entries have changed.
@@ -658,6 +693,9 @@ impl<E: Engine> ApplyStage<E> {
         reads: Vec<Question>,
     ) -> Result<(), Trouble> {
         self.node.metrics.queries.inc_by(reads.len() as u64);
+        if let Some(machine) = self.stage.machines_mut().get_mut(group) {
+            machine.allow_read_replies(self.node.settings.output_bytes_max);
+        }
         let registry = &self.node.registry;
         let mut answers = Vec::with_capacity(reads.len());
         let mut bytes = 0;
