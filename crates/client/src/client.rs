@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_net::KeyForm;
 use kontiki_net::proto::{
     AppendRequest, BatchRequest, CommandRequest, DeleteRequest, GetRequest, OpenSessionRequest,
     OpenSessionResponse, PutIfVersionRequest, Session, SetRequest, StatusRequest, StatusResponse,
@@ -197,9 +198,25 @@ impl Client {
     /// # Cancel safety
     /// As [`Client::set`].
     pub async fn batch(&self, ops: impl IntoIterator<Item = Op>) -> Result<Vec<OpResult>, Error> {
-        let ops: Vec<Op> = ops.into_iter().collect();
+        self.batch_in(KeyForm::Client, ops.into_iter().collect()).await
+    }
+
+    /// As [`Client::batch`], with keys in the form in which views return them: with the prefix of their
+    /// database, and system keys included. This is for restoring a backup, and can replace users and
+    /// functions.
+    ///
+    /// # Errors
+    /// As [`Client::batch`].
+    pub async fn batch_stored(
+        &self,
+        ops: impl IntoIterator<Item = Op>,
+    ) -> Result<Vec<OpResult>, Error> {
+        self.batch_in(KeyForm::Stored, ops.into_iter().collect()).await
+    }
+
+    async fn batch_in(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
         if !self.0.nodes.is_sharded() {
-            return self.batch_of(ops).await;
+            return self.batch_of(form, ops).await;
         }
         let mut parts: BTreeMap<Slot, (Vec<usize>, Vec<Op>)> = BTreeMap::new();
         for (place, op) in ops.into_iter().enumerate() {
@@ -211,8 +228,9 @@ impl Client {
         let mut calls = JoinSet::new();
         for (places, part) in parts.into_values() {
             let client = self.clone();
-            calls
-                .spawn(async move { client.batch_of(part).await.map(|results| (places, results)) });
+            calls.spawn(async move {
+                client.batch_of(form, part).await.map(|results| (places, results))
+            });
         }
         let mut all = Vec::new();
         while let Some(answered) = calls.join_next().await {
@@ -227,12 +245,13 @@ impl Client {
     }
 
     /// A batch in one request.
-    async fn batch_of(&self, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
+    async fn batch_of(&self, form: KeyForm, ops: Vec<Op>) -> Result<Vec<OpResult>, Error> {
         let slot = ops.first().map(|op| Slot::of(op.key()));
         let (ops, length) = wire(ops);
         let sent = ops.clone();
         let request = |session| BatchRequest { session: Some(session), ops: sent };
-        let attempt = |node: Node, request| async move { node.kv().batch(request).await };
+        let attempt =
+            |node: Node, request| async move { node.kv().batch(form.request(request)).await };
         let answer = self.write(length, slot, request, attempt).await?;
         self.0.stamps.heard(answer.log_time_ms);
         results(&ops, answer.results)

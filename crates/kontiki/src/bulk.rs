@@ -209,7 +209,7 @@ async fn attempt(client: &Client, mut batch: Vec<Op>) -> Result<(), Error> {
         }
         _ => None,
     };
-    let results = client.batch(batch).await?;
+    let results = client.batch_stored(batch).await?;
     // The comparison keeps a delayed append of an earlier attempt from taking effect, and any append
     // from creating a key that has expired.
     if let (Some((key, value)), [OpResult::Set(version)]) = (second_half, &results[..])

@@ -18,6 +18,7 @@ mod failure;
 mod gate;
 mod greeted;
 mod incoming;
+mod key_form;
 mod live;
 mod peer;
 mod places;
@@ -28,6 +29,7 @@ pub use certificate::{CertificateFault, CertificateReport};
 pub use channel::{Authenticated, ConnectError, Token, connect, connect_lazy};
 pub use failure::{Failure, FailureCode, Outcome, never_sent};
 pub use incoming::{Connection, HttpListener};
+pub use key_form::KeyForm;
 pub use live::{LiveSecurity, SecurityChanges};
 pub use peer::{
     ClusterId, Dropped, Local, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerService, PeerStats,

@@ -6,7 +6,10 @@ use bytes::Bytes;
 use kontiki_kv::command::keys::{Del, Exists};
 use kontiki_kv::command::strings::{Append, Set};
 use kontiki_kv::command::{Deadline, Expiry, Parsed, Read, Write};
-use kontiki_kv::{KeyRow, Proposal, Reply, Stamp, WriteRequest};
+use kontiki_kv::{
+    KeyRow, Proposal, Reply, Stamp, WriteRequest, check_client_key, check_existing_key,
+};
+use kontiki_net::KeyForm;
 use kontiki_net::proto::{self, kv_server::Kv, op};
 use kontiki_net::{Failure as NetFailure, FailureCode};
 use kontiki_replica::{
@@ -172,7 +175,9 @@ impl Kv for Native {
         &self,
         request: tonic::Request<proto::GetRequest>,
     ) -> Answered<proto::GetResponse> {
-        let reply = self.read(Read::GetWithVersion { key: request.into_inner().key }).await?;
+        let key = request.into_inner().key;
+        check_existing_key(&key).map_err(refused)?;
+        let reply = self.read(Read::GetWithVersion { key }).await?;
         let (value, version) = versioned(reply);
         Ok(Response::new(proto::GetResponse {
             found: value.is_some(),
@@ -187,6 +192,7 @@ impl Kv for Native {
         request: tonic::Request<proto::SetRequest>,
     ) -> Answered<proto::SetResponse> {
         let proto::SetRequest { session, key, value } = request.into_inner();
+        check_client_key(&key).map_err(refused)?;
         let commands = vec![Parsed::Write(set(key.clone(), value, 0)), version_of(key)];
         let mut replies =
             self.transaction(session, Vec::new(), commands).await?.unwrap_or_default();
@@ -199,6 +205,7 @@ impl Kv for Native {
         request: tonic::Request<proto::PutIfVersionRequest>,
     ) -> Answered<proto::SetResponse> {
         let proto::PutIfVersionRequest { session, key, value, version } = request.into_inner();
+        check_client_key(&key).map_err(refused)?;
         let reply = self.write(session, Write::PutIfVersion { key, value, version }).await?;
         let Reply::Array(parts) = reply else { return Err(unexpected()) };
         let [Reply::Integer(put), Reply::Integer(version)] = parts[..] else {
@@ -217,6 +224,7 @@ impl Kv for Native {
         request: tonic::Request<proto::AppendRequest>,
     ) -> Answered<proto::AppendResponse> {
         let proto::AppendRequest { session, key, value } = request.into_inner();
+        check_client_key(&key).map_err(refused)?;
         let append = Append { key: key.clone(), value };
         let commands = vec![append.into(), version_of(key)];
         let replies = self.transaction(session, Vec::new(), commands).await?.unwrap_or_default();
@@ -235,6 +243,7 @@ impl Kv for Native {
         request: tonic::Request<proto::DeleteRequest>,
     ) -> Answered<proto::DeleteResponse> {
         let proto::DeleteRequest { session, key } = request.into_inner();
+        check_existing_key(&key).map_err(refused)?;
         let reply = self.write(session, Del { keys: vec![key] }.into()).await?;
         let found = reply == Reply::Integer(1);
         Ok(Response::new(proto::DeleteResponse { found, log_time_ms: self.now() }))
@@ -244,7 +253,11 @@ impl Kv for Native {
         &self,
         request: tonic::Request<proto::BatchRequest>,
     ) -> Answered<proto::BatchResponse> {
+        let form = KeyForm::of(&request);
         let proto::BatchRequest { session, ops } = request.into_inner();
+        if form == KeyForm::Client {
+            check_keys(&ops)?;
+        }
         let results = self.operations(session, Vec::new(), ops).await?.unwrap_or_default();
         Ok(Response::new(proto::BatchResponse { results, log_time_ms: self.now() }))
     }
@@ -254,6 +267,11 @@ impl Kv for Native {
         request: tonic::Request<proto::TransactionRequest>,
     ) -> Answered<proto::TransactionResponse> {
         let proto::TransactionRequest { session, compares, ops } = request.into_inner();
+        compares
+            .iter()
+            .try_for_each(|compare| check_existing_key(&compare.key))
+            .map_err(refused)?;
+        check_keys(&ops)?;
         let compare = compares.into_iter().map(|compare| (compare.key, compare.version)).collect();
         let results = self.operations(session, compare, ops).await?;
         Ok(Response::new(proto::TransactionResponse {
@@ -498,4 +516,23 @@ pub(crate) fn invalid(message: &str) -> Status {
 
 pub(crate) fn unexpected() -> Status {
     NetFailure::unknown(FailureCode::Internal, "the state machine gave an unexpected reply").into()
+}
+
+/// Checks the keys of a client's operations.
+fn check_keys(ops: &[proto::Op]) -> Result<(), Status> {
+    let check = |op: &op::Op| match op {
+        op::Op::Set(set) => check_client_key(&set.key),
+        op::Op::Append(append) => check_client_key(&append.key),
+        op::Op::Get(get) => check_existing_key(&get.key),
+        op::Op::Delete(delete) => check_existing_key(&delete.key),
+    };
+    ops.iter().filter_map(|op| op.op.as_ref()).try_for_each(check).map_err(refused)
+}
+
+/// Returns the status for the error reply to a request that was not executed.
+pub(crate) fn refused(refusal: Reply) -> Status {
+    match refusal {
+        Reply::Error(line) => invalid(&String::from_utf8_lossy(&line)),
+        _ => unexpected(),
+    }
 }

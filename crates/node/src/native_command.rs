@@ -9,7 +9,7 @@ use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::{Host, native_command, reply_bytes};
 use tonic::Status;
 
-use crate::native::{Native, invalid, unexpected};
+use crate::native::{Native, invalid, refused, unexpected};
 
 /// A reply has at most so many bytes: it travels in one message.
 const REPLY_BYTES_MAX: usize = 8 << 20;
@@ -24,10 +24,7 @@ impl Native {
             return Err(invalid("the command has no name"));
         }
         let choice = session.as_ref().map_or(0, |stamp| hash64(stamp.seq, &stamp.client_id));
-        let command = native_command(choice, &args, &*self.0).map_err(|refusal| match refusal {
-            Reply::Error(line) => invalid(&String::from_utf8_lossy(&line)),
-            _ => unexpected(),
-        })?;
+        let command = native_command(choice, &args, &*self.0).map_err(refused)?;
         let is_read = matches!(command, Parsed::Read(_));
         let reply = match command {
             Parsed::Write(write) => self.write(session, write).await?,

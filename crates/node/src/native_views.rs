@@ -8,7 +8,7 @@ use kontiki_kv::{KeyRow, Kind};
 use kontiki_net::proto::{self, Element, KeyAndValue};
 use kontiki_net::{Failure, FailureCode};
 use kontiki_replica::{FIRST_GROUP, Host};
-use kontiki_types::{Epoch, GroupId, LogTime};
+use kontiki_types::{Epoch, GroupId, LogTime, SYSTEM_DATABASE, split_key};
 use tokio::sync::oneshot;
 use tonic::Status;
 
@@ -113,8 +113,11 @@ impl Native {
             let proto::ReadViewRequest { prefix, from, to, after, bytes_max, .. } = request;
             let bytes_max = u64::from(bytes_max.clamp(1, PAGE_BYTES_MAX));
             let page = keys.page(&prefix, (from, to), after.as_deref(), bytes_max, any_kind)?;
+            // Only a backup reads rows in their stored form, and needs the users and functions.
+            let is_backup = any_kind && !in_elements;
+            let is_wanted = |row: &KeyRow| is_backup || split_key(&row.key).0 != SYSTEM_DATABASE;
             let pairs: Result<Vec<_>, _> =
-                page.rows.into_iter().map(|row| pair(row, in_elements)).collect();
+                page.rows.into_iter().filter(is_wanted).map(|row| pair(row, in_elements)).collect();
             let (looked_at, last) = (page.looked_at, page.last);
             Ok(proto::ReadViewResponse { pairs: pairs?, looked_at, last })
         });

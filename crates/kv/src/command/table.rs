@@ -12,6 +12,7 @@ pub(super) mod forms;
 mod index;
 mod page;
 mod syntax;
+mod validate;
 
 use bytes::Bytes;
 use kontiki_types::key_in;
@@ -60,7 +61,11 @@ pub fn resolve(args: &[Bytes]) -> Result<&'static Entry, Reply> {
         }
         _ => entry,
     };
-    if entry.accepts(args.len()) { Ok(entry) } else { Err(wrong_arity(entry.name)) }
+    if !entry.accepts(args.len()) {
+        return Err(wrong_arity(entry.name));
+    }
+    validate::patterns(entry, args)?;
+    Ok(entry)
 }
 
 /// The data command that `args` ask for, its name first. `choice` is a random number, for commands
@@ -91,16 +96,18 @@ pub fn blocking(args: &[Bytes], choice: u64) -> Result<Option<Blocking>, Reply> 
     }
 }
 
-/// As [`parse`], for a client that has chosen a database.
+/// As [`parse`], for a client that has chosen a database. Every client's command passes through here,
+/// from RESP, gRPC, scripts and functions alike.
 ///
 /// # Errors
-/// As [`parse`].
+/// As [`parse`]; or a key is too long or reserved.
 pub fn parse_in(database: u8, args: &[Bytes], choice: u64) -> Result<Parsed, Reply> {
     let entry = resolve(args)?;
     let parsed = match database {
         0 => parse(args, choice)?,
         _ => parse(&kept_in(database, entry, args), choice)?,
     };
+    validate::keys(entry, args, &parsed)?;
     if let Some(script) = parsed.data::<Eval>().filter(|_| database > 0) {
         return Ok(Eval { database, ..script.clone() }.into());
     }

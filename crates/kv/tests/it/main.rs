@@ -12,6 +12,7 @@ mod flush;
 mod group;
 mod handoff;
 mod joints;
+mod key_rules;
 mod key_views;
 mod long_writes;
 mod model;

@@ -288,6 +288,9 @@ impl Connection {
 
     /// What becomes of a WATCH.
     pub(super) fn route_watch(&mut self, keys: &[Bytes], host: &dyn Host) -> Step {
+        if let Err(refusal) = keys.iter().try_for_each(|key| kontiki_kv::check_client_key(key)) {
+            return Step::Reply(refusal);
+        }
         let keys: Vec<Bytes> = keys.iter().map(|key| key_in(self.database, key).into()).collect();
         let atlas = host.atlas();
         let is_asking = std::mem::take(&mut self.manners.is_asking);
