@@ -89,10 +89,14 @@ impl<'a> Buffer<'a> {
 
     #[cold]
     fn grow(&mut self, more: usize) -> Result<()> {
+        let Charge { lua, watch, .. } = self.charge;
         let (length, capacity) = (self.bytes.len(), self.bytes.capacity());
         let wanted = length.saturating_add(more).max(capacity + capacity / 2).max(256);
-        self.charge.add(wanted - capacity)?;
+        // The old block and the new one exist together while the contents are copied.
+        let old = std::mem::replace(&mut self.charge, Charge::new(lua, watch));
+        self.charge.add(wanted)?;
         self.bytes.reserve_exact(wanted - length);
+        drop(old);
         Ok(())
     }
 }

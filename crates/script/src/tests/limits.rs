@@ -206,6 +206,19 @@ fn colliding_keys_cost_fuel() {
 }
 
 #[test]
+fn a_quadratic_rehash_can_be_stopped() {
+    // A table with 2^n nodes takes a number's hash modulo 2^n - 1. So these keys all collide once
+    // the last one doubles the table, and not before.
+    let script = "
+        local function key(i) return (struct.unpack('<d', struct.pack('<i4i4', 16383 * i - 2^30, 2^30))) end
+        local t, last = {}, key(8193)
+        for i = 1, 8192 do t[key(i)] = {} end
+        redis.log(0, 'ready')
+        t[last] = true";
+    assert!(run(AfterLog::default(), &[script])[0].starts_with("ERR enough"));
+}
+
+#[test]
 fn compiling_can_be_put_off() {
     let quadratic = format!("return x{}", " or x".repeat(20_000));
     let library = format!("#!lua name=a\n{quadratic}");
