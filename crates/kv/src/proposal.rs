@@ -205,12 +205,19 @@ impl Proposal {
         encoded.len() >= most
     }
 
-    /// The write of an encoded proposal, if it may take long.
-    pub(crate) fn long_write(encoded: &Bytes) -> Option<Write> {
-        let command = encoded.get(COMMAND..).filter(|_| encoded.get(1) == Some(&WRITE))?;
+    /// Returns the writes of an encoded proposal, unless none of them can take long.
+    pub(crate) fn long_writes(encoded: &Bytes) -> Option<Vec<Write>> {
         // What is wrong with an entry shows when it is applied.
-        match Write::may_take_long(command).then(|| Self::decode(encoded).ok())??.body {
-            Body::Write(request) => Write::decode(&request.command).ok(),
+        match *encoded.get(1)? {
+            WRITE if Write::may_take_long(encoded.get(COMMAND..)?) => {}
+            REHEARSED => {}
+            _ => return None,
+        }
+        match Self::decode(encoded).ok()?.body {
+            Body::Write(request) => Some(vec![Write::decode(&request.command).ok()?]),
+            Body::Rehearsed(rehearsed) => {
+                Some(rehearsed.runs.into_iter().flat_map(|run| run.commands).collect())
+            }
             _ => None,
         }
     }

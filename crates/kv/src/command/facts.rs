@@ -315,12 +315,9 @@ impl Read {
         }
     }
 
-    /// See [`ReadCommand::elements`](super::ReadCommand::elements).
-    pub(crate) fn elements(&self, state: &dyn Access) -> u64 {
-        match self {
-            Self::Data(command) => command.elements(state),
-            _ => u64::MAX,
-        }
+    /// See [`ReadCommand::is_short`](super::ReadCommand::is_short).
+    pub(crate) fn is_short(&self, state: &dyn Access) -> bool {
+        matches!(self, Self::Data(command) if command.is_short(state))
     }
 
     /// Whether the reply says how long a key has left, so that it depends on when it was asked.

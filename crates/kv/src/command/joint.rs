@@ -227,6 +227,11 @@ impl JointStep {
         matches!(encoded, [_, Self::TAG, 2 | 6, ..])
     }
 
+    /// Returns whether an encoded write is a [`JointStep::Hold`].
+    pub(crate) fn is_encoded_hold(encoded: &[u8]) -> bool {
+        matches!(encoded, [_, Self::TAG, 1, ..])
+    }
+
     /// The decision of a [`JointStep::Rehearse`].
     pub(crate) fn rehearsed(&self) -> Option<&Decision> {
         if let Self::Rehearse(decision) = self { Some(decision) } else { None }

@@ -100,7 +100,7 @@ const MOVE: Entry = Entry::new("move", 3, Group::Generic, "1.0.0")
 
 command! {
     /// MOVE: `from` becomes `to`, which has the same slot.
-    write 151 since SECOND: Move [from] { from: Bytes, to: Bytes }
+    write 151 since SECOND long: Move [from] { from: Bytes, to: Bytes }
 }
 
 impl WriteCommand for Move {
@@ -241,7 +241,7 @@ const RENAMENX: Entry = Entry::new("renamenx", 3, Group::Generic, "1.0.0")
 
 command! {
     /// RENAME, RENAMENX: `to` takes the value and the expiry of `from`, which ends.
-    write 15 since FIRST: Rename [from, to] {
+    write 15 since FIRST long: Rename [from, to] {
         from: Bytes,
         to: Bytes,
         /// RENAMENX: only if `to` is absent, with a number as the answer.

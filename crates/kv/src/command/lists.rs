@@ -10,6 +10,7 @@ use super::codec::tagged;
 use super::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use super::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use super::keyspace::name;
+use super::parsed::short_search_max;
 use super::strings::length;
 use super::typed::{bulk, collection, extend, keep, look_up};
 use super::{Parsed, Read, error, number};
@@ -507,33 +508,58 @@ fn position(args: &Args<'_>) -> Result<Parsed, Reply> {
     }
 }
 
-impl ReadCommand for LPos {
-    fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let list = look_up::<List>(state, &self.key)?.unwrap_or_default();
-        let or_all = |count: u64| match count {
-            0 => usize::MAX,
-            count => usize::try_from(count).unwrap_or(usize::MAX),
-        };
+/// Converts an argument of LPOS for which 0 means "no limit".
+fn or_all(count: u64) -> usize {
+    match count {
+        0 => usize::MAX,
+        count => usize::try_from(count).unwrap_or(usize::MAX),
+    }
+}
+
+impl LPos {
+    /// Returns the elements that may be compared, with their positions, in the direction of the search.
+    fn candidates<'a>(&self, list: &'a List) -> impl Iterator<Item = (usize, &'a Blob)> + use<'a> {
         let elements = list.iter().enumerate();
         let elements: Box<dyn Iterator<Item = (usize, &Blob)>> =
             if self.rank < 0 { Box::new(elements.rev()) } else { Box::new(elements) };
+        elements.take(or_all(self.compared_max))
+    }
+
+    /// Returns the requested positions among `candidates`.
+    fn positions<'a>(
+        &self,
+        candidates: impl Iterator<Item = (usize, &'a Blob)>,
+    ) -> impl Iterator<Item = usize> {
         let skipped = usize::try_from(self.rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
+        let matches = candidates.filter(|(_, element)| **element == self.element);
+        matches.map(|(at, _)| at).skip(skipped).take(self.wanted())
+    }
+
+    fn wanted(&self) -> usize {
+        self.count.map_or(1, or_all)
+    }
+}
+
+impl ReadCommand for LPos {
+    fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
+        let list = look_up::<List>(state, &self.key)?.unwrap_or_default();
         let mut compared = 0;
-        let mut places = elements
-            .take(or_all(self.compared_max))
-            .inspect(|_| compared += 1)
-            .filter(|(_, element)| **element == self.element)
-            .map(|(at, _)| length(at))
-            .skip(skipped);
+        let candidates = self.candidates(&list).inspect(|_| compared += 1);
+        let mut positions = self.positions(candidates).map(length);
         let reply = match self.count {
-            None => places.next().unwrap_or(Reply::Nil),
-            Some(count) => {
-                Reply::Array(state.meter().collect(places.by_ref().take(or_all(count)))?)
-            }
+            None => positions.next().unwrap_or(Reply::Nil),
+            Some(_) => Reply::Array(state.meter().collect(positions.by_ref())?),
         };
-        drop(places);
+        drop(positions);
         charge_search(state.meter(), &self.key, compared, &self.element)?;
         Ok(reply)
+    }
+
+    fn is_short(&self, state: &dyn Access) -> bool {
+        let Ok(Some(list)) = look_up::<List>(state, &self.key) else { return true };
+        let (most, wanted) = (short_search_max(list.len()), self.wanted());
+        or_all(self.compared_max).min(list.len()) <= most
+            || wanted <= most && self.positions(self.candidates(&list).take(most)).count() == wanted
     }
 
     fn long_from(&self) -> usize {

@@ -3,6 +3,8 @@
 //! `command!` marks them as `long`. The driver of a machine can apply them where they hold nobody up
 //! ([`Machine::takes_long`](crate::Machine::takes_long)).
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::parsed::{Cost, Parsed, Write};
@@ -20,6 +22,7 @@ impl Write {
     pub(crate) fn may_take_long(encoded: &[u8]) -> bool {
         encoded.get(1).is_some_and(|tag| forms::is_long(*tag) || OF_SEVERAL.contains(tag))
             || JointStep::is_encoded_decision(encoded)
+            || JointStep::is_encoded_hold(encoded)
     }
 
     /// The bytes of values that it goes through, where `weight` says how many a key has. Without keys it goes through
@@ -53,11 +56,16 @@ impl Write {
                     }
                 }
             }
-            Self::Joint { step } => {
-                if let JointStep::Decide(decision) = &**step {
-                    return decision.write.effort(weight);
+            Self::Joint { step } => match &**step {
+                JointStep::Decide(decision) => return decision.write.effort(weight),
+                // Its reply has the whole values.
+                JointStep::Hold { keys, unread, .. } => {
+                    let unread: BTreeSet<_> = unread.iter().collect();
+                    let read = keys.iter().filter(|key| !unread.contains(key));
+                    return read.map(weight).fold(0, usize::saturating_add);
                 }
-            }
+                _ => {}
+            },
             _ => {}
         }
         sum

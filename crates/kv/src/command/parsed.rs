@@ -257,6 +257,12 @@ pub trait ReadCommand: Command {
         u64::MAX
     }
 
+    /// Returns whether the command visits so little of its large values that it can run at once, and read only the pages
+    /// that it needs. Otherwise all pages are loaded, and it runs in the background.
+    fn is_short(&self, state: &dyn Access) -> bool {
+        self.elements(state) <= FEW
+    }
+
     /// How the command runs where its slots belong to several groups.
     fn spread(&self) -> Spread {
         Spread::One
@@ -345,6 +351,13 @@ pub(crate) const LARGE: usize = 512 << 10;
 
 /// Going through fewer elements takes a moment, however large the collection is.
 pub(crate) const FEW: u64 = 4096;
+
+/// Returns how many of a collection's `len` elements a search may visit and still count as
+/// [short](ReadCommand::is_short): about one for each page, which is cheaper than loading all pages.
+pub(super) fn short_search_max(len: usize) -> usize {
+    const ELEMENTS_PER_PAGE: usize = 32;
+    (len / ELEMENTS_PER_PAGE).max(FEW as usize)
+}
 
 /// What a read costs the replica that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -13,8 +13,7 @@ use kontiki_types::LogTime;
 use super::Machine;
 use crate::budget::{Budget, Scope, Usage};
 use crate::command::joint::Carried;
-use crate::command::{FEW, LARGE};
-use crate::command::{Read, ScanPosition};
+use crate::command::{LARGE, Read, ScanPosition};
 use crate::query::View;
 use crate::{
     Access, BadBytes, MachineError, Meter, Proposal, QueryAnswer, Record, Reply, Store, Value,
@@ -75,10 +74,11 @@ impl<S: Store> Machine<S> {
         if self.joints.stands_still(None).is_some() || Proposal::is_large(payload) {
             return true;
         }
-        let Some(write) = Proposal::long_write(payload) else { return false };
+        let Some(writes) = Proposal::long_writes(payload) else { return false };
         let view = self.view(self.tables.log_time);
-        let weight = |key: &Bytes| view.get(key).map_or(0, |record| record.value.weight());
-        write.effort(&mut { weight }) >= LARGE
+        let mut weight = |key: &Bytes| view.get(key).map_or(0, |record| record.value.weight());
+        let efforts = writes.iter().map(|write| write.effort(&mut weight));
+        efforts.fold(0, usize::saturating_add) >= LARGE
     }
 
     /// As [`Machine::query`], but does not carry out a read that takes long.
@@ -113,7 +113,9 @@ impl<S: Store> Machine<S> {
             return Ok(Asked::Answer(QueryAnswer::Reply(refusal)));
         }
         let values = Values::new(found, view.now(), self.read_budget);
-        let is_long = bytes >= long_from && read.elements(&values) > FEW;
+        let is_long = bytes >= long_from && !read.is_short(&values);
+        // The estimate is not charged to the command.
+        let values = Values { usage: Usage::new(self.read_budget, Scope::Query), ..values };
         if is_long {
             // The pages that were not read yet may have changed when it comes to them.
             values.found.values().flatten().for_each(|record| record.value.read_all());

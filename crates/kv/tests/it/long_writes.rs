@@ -1,7 +1,8 @@
 //! Which writes take long.
 
 use kontiki_kv::command::{Parsed, Write as Command};
-use kontiki_types::Slot;
+use kontiki_kv::{JointId, JointStep};
+use kontiki_types::{ClientId, LogTime, Seq, Slot};
 
 use crate::group::{Group, Write, parsed};
 
@@ -28,6 +29,9 @@ fn a_write_takes_long_if_it_goes_through_large_values() {
         "SORT large ALPHA STORE to",
         "BITOP NOT to string",
         "COPY large to",
+        "RENAME large to",
+        "RENAMENX large to",
+        "MOVE large 1",
         "SWAPDB 0 1",
     ] {
         assert!(takes_long(&group, &write(line)), "{line}");
@@ -42,6 +46,20 @@ fn a_write_takes_long_if_it_goes_through_large_values() {
         watched: Vec::new(),
         commands: lines.iter().map(|line| parsed(line)).collect(),
     };
+    let lock = |unread: Vec<_>| Command::Joint {
+        step: Box::new(JointStep::Hold {
+            id: JointId { client: ClientId::default(), seq: Seq(1) },
+            home: Slot::default(),
+            deadline: LogTime(0),
+            keys: vec!["large".into()],
+            unread,
+            watched: Vec::new(),
+            frees: false,
+            stamp: None,
+        }),
+    };
+    assert!(takes_long(&group, &lock(Vec::new())));
+    assert!(!takes_long(&group, &lock(vec!["large".into()])));
     assert!(takes_long(&group, &exec(&["SET a 1", "SUNION small large"])));
     assert!(takes_long(&group, &exec(&["SUNIONSTORE to large", "SET a 1"])));
     assert!(!takes_long(&group, &exec(&["SET a 1", "SISMEMBER large a"])));

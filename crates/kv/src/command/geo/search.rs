@@ -1,5 +1,7 @@
 //! Searches for members whose places lie in an area.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::{coordinates, place, shown, unit};
@@ -9,6 +11,7 @@ use crate::command::args::{Args, integer, is};
 use crate::command::codec::{fields, tagged};
 use crate::command::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
+use crate::command::parsed::short_search_max;
 use crate::command::strings::length;
 use crate::command::typed::{self, bulk, look_up};
 use crate::command::{Parsed, error, number};
@@ -454,7 +457,8 @@ struct Found {
 }
 
 impl Around {
-    fn find(&self, set: &SortedSet) -> Result<Vec<Found>, Reply> {
+    /// Returns the centre and the area, and the ranks of the members in the geohash cells that cover the area.
+    fn cover(&self, set: &SortedSet) -> Result<(Place, Area, Vec<Range<usize>>), Reply> {
         let center = match &self.center {
             Center::Place { longitude, latitude } => {
                 Place { longitude: *longitude, latitude: *latitude }
@@ -467,11 +471,28 @@ impl Around {
                 Area::Box { width: width * self.unit, height: height * self.unit }
             }
         };
-        let members = area.scores(center).into_iter().flat_map(|scores| {
-            let ranks =
-                set.span(false, |one| one.score < scores.start, |one| one.score >= scores.end);
-            set.range(ranks)
+        let ranks = area.scores(center).into_iter().map(|scores| {
+            set.span(false, |one| one.score < scores.start, |one| one.score >= scores.end)
         });
+        Ok((center, area, ranks.collect()))
+    }
+
+    /// Returns whether the search ends after visiting at most `most` members.
+    fn ends_within(&self, set: &SortedSet, most: usize) -> bool {
+        let Ok((center, area, ranks)) = self.cover(set) else { return true };
+        if ranks.iter().map(Range::len).sum::<usize>() <= most {
+            return true;
+        }
+        let wanted = usize::try_from(self.count).unwrap_or(usize::MAX);
+        let is_inside =
+            |member: &&Scored| area.distance(center, Place::of_score(member.score)).is_some();
+        let members = ranks.into_iter().flat_map(|ranks| set.range(ranks));
+        self.any && members.take(most).filter(is_inside).take(wanted).count() == wanted
+    }
+
+    fn find(&self, set: &SortedSet) -> Result<Vec<Found>, Reply> {
+        let (center, area, ranks) = self.cover(set)?;
+        let members = ranks.into_iter().flat_map(|ranks| set.range(ranks));
         let found = members.filter_map(|member| {
             let place = Place::of_score(member.score);
             let distance = area.distance(center, place)?;
@@ -523,6 +544,11 @@ impl ReadCommand for GeoSearch {
 
     fn long_from(&self) -> usize {
         LARGE
+    }
+
+    fn is_short(&self, state: &dyn Access) -> bool {
+        let Ok(Some(set)) = look_up::<SortedSet>(state, &self.key) else { return true };
+        self.around.ends_within(&set, short_search_max(set.len()))
     }
 }
 

@@ -12,6 +12,7 @@ use crate::command::codec::tagged;
 use crate::command::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::lists::at_least;
+use crate::command::parsed::short_search_max;
 use crate::command::strings::length;
 use crate::command::typed::{self, look_up};
 use crate::command::{Parsed, error};
@@ -80,6 +81,10 @@ impl ReadCommand for SCombine {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = combined(charged_sets(state, &self.keys, self.by)?, self.by);
         Ok(Reply::Set(state.meter().collect(set.iter().map(Reply::Bulk))?))
+    }
+
+    fn is_short(&self, state: &dyn Access) -> bool {
+        self.by == Combination::Intersection && intersects_quickly(state, &self.keys, 0)
     }
 
     fn cost(&self) -> Cost {
@@ -197,6 +202,10 @@ impl ReadCommand for SInterCard {
         Ok(length(common(&sets).take(usize::try_from(limit).unwrap_or(usize::MAX)).count()))
     }
 
+    fn is_short(&self, state: &dyn Access) -> bool {
+        intersects_quickly(state, &self.keys, self.limit)
+    }
+
     fn cost(&self) -> Cost {
         Cost::Long
     }
@@ -204,6 +213,30 @@ impl ReadCommand for SInterCard {
     fn long_from(&self) -> usize {
         LARGE
     }
+}
+
+/// Returns whether the intersection of sets of these lengths takes few lookups, or reaches `limit` (0: none) after
+/// few. `hits` yields for each member of the smallest set whether all sets have it.
+pub(in crate::command) fn is_short_intersection(
+    lengths: &[usize],
+    limit: u64,
+    hits: impl Iterator<Item = bool>,
+) -> bool {
+    let (Some(smallest), Some(largest)) = (lengths.iter().min(), lengths.iter().max()) else {
+        return true;
+    };
+    let most = short_search_max(*largest) / (lengths.len() - 1).max(1);
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    *smallest <= most
+        || (1..=most).contains(&limit)
+            && hits.take(most).filter(|hit| *hit).take(limit).count() == limit
+}
+
+fn intersects_quickly(state: &dyn Access, keys: &[Bytes], limit: u64) -> bool {
+    let Ok(sets) = sets(state, keys) else { return true };
+    let members = sets.iter().min_by_key(|set| set.len()).into_iter().flat_map(Set::iter);
+    let hits = members.map(|member| sets.iter().all(|set| set.contains(&member)));
+    is_short_intersection(&sets.iter().map(Set::len).collect::<Vec<_>>(), limit, hits)
 }
 
 fn sets(state: &dyn Access, keys: &[Bytes]) -> Result<Vec<Set>, Reply> {

@@ -12,7 +12,7 @@ use crate::command::args::{Args, integer, is};
 use crate::command::codec::{fields, tagged};
 use crate::command::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
-use crate::command::sets::combine::{Combination, Operand, limit};
+use crate::command::sets::combine::{Combination, Operand, is_short_intersection, limit};
 use crate::command::strings::length;
 use crate::command::typed::{store as store_result, typed};
 use crate::command::{Parsed, error, number};
@@ -82,6 +82,10 @@ impl ReadCommand for ZCombine {
         answer(state.meter(), members.iter(), self.with_scores)
     }
 
+    fn is_short(&self, state: &dyn Access) -> bool {
+        self.merge.by == Combination::Intersection && intersects_quickly(state, &self.keys, 0)
+    }
+
     fn cost(&self) -> Cost {
         Cost::Long
     }
@@ -121,10 +125,12 @@ impl ReadCommand for ZInterCard {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let sources = by_size(charged_sources(state, &self.keys, Combination::Intersection)?);
         let limit = if self.limit == 0 { u64::MAX } else { self.limit };
-        let Some((smallest, others)) = sources.split_first() else { return Ok(length(0)) };
-        let is_in_all = |one: &Scored| others.iter().all(|set| set.score(&one.name).is_some());
-        let common = smallest.members().into_iter().filter(is_in_all);
+        let common = hits(&sources).filter(|hit| *hit);
         Ok(length(common.take(usize::try_from(limit).unwrap_or(usize::MAX)).count()))
+    }
+
+    fn is_short(&self, state: &dyn Access) -> bool {
+        intersects_quickly(state, &self.keys, self.limit)
     }
 
     fn cost(&self) -> Cost {
@@ -422,11 +428,28 @@ fn charged_sources(
 
 /// The smallest set first. Sums of fractions depend on the order, and this is that of Redis.
 fn by_size(mut sources: Vec<Source>) -> Vec<Source> {
-    sources.sort_by_key(|source| match &source.set {
-        Either::Sorted(set) => set.len(),
-        Either::Plain(set) => set.len(),
-    });
+    sources.sort_by_key(|source| source.operand().len);
     sources
+}
+
+/// Yields for each member of the first set whether all other sets have it. Reads pages only as it advances.
+fn hits(sources: &[Source]) -> impl Iterator<Item = bool> {
+    sources.split_first().into_iter().flat_map(|(first, others)| {
+        let is_in_all = move |name: &[u8]| others.iter().all(|set| set.score(name).is_some());
+        let hits: Box<dyn Iterator<Item = bool>> = match &first.set {
+            Either::Sorted(set) => {
+                Box::new(set.range(0..set.len()).map(move |one| is_in_all(&one.name)))
+            }
+            Either::Plain(set) => Box::new(set.iter().map(move |name| is_in_all(&name))),
+        };
+        hits
+    })
+}
+
+fn intersects_quickly(state: &dyn Access, keys: &[Bytes], limit: u64) -> bool {
+    let Ok(sources) = sources(state, keys).map(by_size) else { return true };
+    let lengths: Vec<_> = sources.iter().map(|source| source.operand().len).collect();
+    is_short_intersection(&lengths, limit, hits(&sources))
 }
 
 impl Source {
