@@ -18,6 +18,7 @@
 //!   state: the entry then counts only directly behind the one that the state was of.
 
 mod layer;
+mod reading;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +38,7 @@ use crate::{
     Access, AccessMut, BadBytes, Body, Decision, Meter, Proposal, Record, Rehearsed, Reply, Run,
     Value, WriteRequest,
 };
-use layer::{Change, Layer, Seen};
+use layer::{Change, Layer};
 
 /// The applied state, as a rehearsal reads it.
 pub trait Base {
@@ -52,9 +53,6 @@ pub trait Base {
 
 /// The reply to a command that needs memory in a full store.
 const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-
-/// Bytes of values that the read set keeps; of further keys it keeps the version.
-const CACHED_BYTES_MAX: usize = 16 << 20;
 
 /// What runs scripts.
 pub trait Interpreter {
@@ -203,6 +201,8 @@ pub struct Rehearsal<'a> {
     write_needs_memory: bool,
     /// Whether the running script is exempt from `maxmemory`: by its flags, or because it has already written.
     ignores_limit: bool,
+    /// Whether the running command of a script never looks into values.
+    is_opaque: bool,
     /// See [`Access::choose`].
     database: Cell<Option<u8>>,
     /// The slot of the write at hand.
@@ -237,6 +237,7 @@ impl<'a> Rehearsal<'a> {
             needs_memory: false,
             write_needs_memory: false,
             ignores_limit: false,
+            is_opaque: false,
             database: Cell::new(None),
             home: Slot::default(),
             foreign: BTreeMap::new(),
@@ -443,9 +444,12 @@ impl<'a> Rehearsal<'a> {
     /// may finish, so that a worker can pop a job and then update its counters.
     pub fn carry_out(&mut self, command: &Parsed) -> Reply {
         let usage = Rc::clone(&self.usage);
-        usage.refusal().unwrap_or_else(|| {
+        self.is_opaque = reading::is_opaque(command);
+        let reply = usage.refusal().unwrap_or_else(|| {
             usage.script_call(matches!(command, Parsed::Write(_)), || self.call(command))
-        })
+        });
+        self.is_opaque = false;
+        reply
     }
 
     fn call(&mut self, command: &Parsed) -> Reply {
@@ -603,80 +607,8 @@ impl<'a> Rehearsal<'a> {
         }
         // Replicas check locks and slot ownership only for the keys in the read set. A key that a cross-group
         // transaction has locked keeps its old version even after that transaction was acknowledged.
-        self.exists(key);
+        self.seen(key);
         self.version(key) != version
-    }
-
-    /// Reads the applied state. What was read before must still be as it was.
-    fn look<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
-        let (mut read, mut found) = (Some(read), None);
-        let is_there = self.base.look(&mut |state, applied| {
-            let known = self.as_of.replace(Some(applied));
-            if known.is_some_and(|known| known != applied) {
-                let own = self.reads.borrow();
-                let holds = |reads: &layer::Reads| reads.hold(state, self.now);
-                if !holds(&self.settled.reads) || !holds(&own) {
-                    return;
-                }
-            }
-            found = read.take().map(|read| read(state));
-        });
-        if !is_there || found.is_none() {
-            self.spoiled.set(Some(Spoiled::Stale));
-        }
-        found
-    }
-
-    /// Returns the key's record in the applied state, and adds the key to the read set.
-    fn seen(&self, key: &[u8]) -> Option<Record> {
-        self.read(key, true)?.record
-    }
-
-    /// Returns whether the key is live in the applied state, and adds it to the read set. Reads no pages.
-    fn exists(&self, key: &[u8]) -> bool {
-        self.read(key, false).is_some_and(|seen| seen.version.is_some())
-    }
-
-    fn read(&self, key: &[u8], loads_value: bool) -> Option<Seen> {
-        if let Some(record) = self.foreign.get(key) {
-            let record =
-                record.clone().filter(|record| record.expires.is_none_or(|at| at > self.now));
-            return Some(Seen { version: record.as_ref().map(|record| record.version), record });
-        }
-        let known = |reads: &layer::Reads| reads.keys.get(key).cloned();
-        let known = known(&self.reads.borrow()).or_else(|| known(&self.settled.reads));
-        if let Some(seen) = known.filter(|seen| !loads_value || seen.is_loaded()) {
-            return Some(seen);
-        }
-        let slot = Slot::of(key);
-        if slot != self.home && !LASTING.iter().any(|own| **own == key[..]) && !self.serves(slot) {
-            // A command that looks for keys by what is stored, as SORT does.
-            self.lacked.borrow_mut().keys.insert(Bytes::copy_from_slice(key));
-            return None;
-        }
-        let seen = self.look(|state| {
-            let record = live(state, key, self.now);
-            let version = record.as_ref().map(|record| record.version);
-            let record = record.filter(|_| loads_value);
-            // The value is kept while entries are applied, which may replace its pages.
-            record.iter().for_each(|record| record.value.read_all());
-            Seen { version, record }
-        })?;
-        // Strings and small collections are cheap to read again, and a script may go through any number.
-        let bytes = match seen.record.as_ref().map(|record| &record.value) {
-            Some(Value::String(bytes) | Value::Form(_, bytes)) => bytes.len(),
-            _ => 0,
-        };
-        self.cached_bytes.set(self.cached_bytes.get().saturating_add(bytes));
-        let is_cached = bytes == 0 || self.cached_bytes.get() <= CACHED_BYTES_MAX;
-        let kept = Seen { record: seen.record.clone().filter(|_| is_cached), ..seen };
-        self.reads.borrow_mut().keys.insert(Bytes::copy_from_slice(key), kept);
-        Some(seen)
-    }
-
-    /// What has become of a key, if anything has.
-    fn changed(&self, key: &[u8]) -> Option<Option<Record>> {
-        self.changes.get(key).or_else(|| self.settled.get(key))
     }
 
     /// Notes that what is carried out depends on the whole state.
@@ -725,10 +657,7 @@ impl Access for Rehearsal<'_> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        match self.changed(key) {
-            Some(record) => record.filter(|record| record.expires.is_none_or(|at| at > self.now)),
-            None => self.seen(key),
-        }
+        self.current(key).filter(|record| self.load(&record.value))
     }
 
     fn version(&self, key: &[u8]) -> u64 {
@@ -771,11 +700,11 @@ impl Access for Rehearsal<'_> {
     fn len(&self) -> u64 {
         self.needs_all();
         let is_cleared = self.changes.is_cleared;
-        let was_live = |key: &Bytes| !is_cleared && self.exists(key);
+        let was_live = |key: &Bytes| !is_cleared && self.seen(key).is_some();
         let all =
             if is_cleared { 0 } else { self.look_here(|state| state.len()).unwrap_or_default() };
         self.changes.keys().filter(|key| self.is_here(key)).fold(all, |all, key| {
-            let is_live = self.get(key).is_some();
+            let is_live = self.current(key).is_some();
             (all + u64::from(is_live)).saturating_sub(u64::from(was_live(key)))
         })
     }
@@ -785,7 +714,7 @@ impl Access for Rehearsal<'_> {
         let is_cleared = self.changes.is_cleared;
         let key =
             self.look_here(|state| state.random_key(choice)).flatten().filter(|_| !is_cleared);
-        if key.as_ref().is_some_and(|key| self.get(key).is_some()) {
+        if key.as_ref().is_some_and(|key| self.current(key).is_some()) {
             return key;
         }
         // It was deleted here: the next one, or the first.
@@ -822,7 +751,11 @@ impl AccessMut for Rehearsal<'_> {
     fn borrow(&mut self, key: &[u8]) -> Option<Record> {
         let now = self.now;
         match self.changes.lend(key) {
-            Some(record) if record.expires.is_none_or(|at| at > now) => Some(record),
+            Some(record)
+                if record.expires.is_none_or(|at| at > now) && self.load(&record.value) =>
+            {
+                Some(record)
+            }
             Some(record) => {
                 self.changes.give_back(key, record.value);
                 None
@@ -843,8 +776,7 @@ impl AccessMut for Rehearsal<'_> {
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        let is_changed = self.changes.has_changed(key) || self.settled.has_changed(key);
-        let is_live = if is_changed { self.get(key).is_some() } else { self.exists(key) };
+        let is_live = self.current(key).is_some();
         if is_live {
             self.changes.set(key, Change::Delete);
         }

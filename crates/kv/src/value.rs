@@ -8,7 +8,7 @@ use kontiki_types::plant::{Plant, planted};
 
 use crate::collection::hash::Hash;
 use crate::collection::list::List;
-use crate::collection::pages::{Home, Page, PageChange, Pages, numbered};
+use crate::collection::pages::{Home, Page, PageChange, Paged, Pages, numbered};
 use crate::collection::set::Set;
 use crate::collection::sorted_set::SortedSet;
 use crate::collection::stream::Stream;
@@ -105,10 +105,22 @@ impl Value {
 
     /// Reads what was not read yet of a large collection, for whoever keeps it while entries are applied.
     pub fn read_all(&self) {
+        self.each_tree(&mut |tree| tree.read_all());
+    }
+
+    /// Returns whether the value is known to be in memory as a whole, so that using it reads no page.
+    pub(crate) fn is_loaded(&self) -> bool {
+        let mut is_loaded = true;
+        self.each_tree(&mut |tree| is_loaded &= tree.is_loaded());
+        is_loaded
+    }
+
+    /// Visits the trees of a shallow copy, which shares its nodes with this value.
+    fn each_tree(&self, each: &mut dyn FnMut(&mut dyn Paged)) {
         if let Self::Held(collection) = self {
             let mut copy = collection.copied();
             if let Some(copy) = Arc::get_mut(&mut copy) {
-                copy.each_tree(&mut |tree| tree.read_all());
+                copy.each_tree(each);
             }
         }
     }

@@ -136,6 +136,9 @@ pub trait Paged {
 
     /// Reads what was not read yet.
     fn read_all(&self);
+
+    /// Returns whether all nodes are known to be in memory.
+    fn is_loaded(&self) -> bool;
 }
 
 impl<T: Stored> Page for Node<T> {
@@ -242,6 +245,10 @@ impl<T: Stored> Paged for Tree<T> {
 
     fn read_all(&self) {
         self.read_all();
+    }
+
+    fn is_loaded(&self) -> bool {
+        self.is_read.as_ref().is_none_or(|is_read| is_read.load(Ordering::Relaxed))
     }
 }
 

@@ -14,13 +14,13 @@ use crate::{Access, Record, Value, sha1_hex};
 pub(super) struct Seen {
     /// `None`: it was absent.
     pub(super) version: Option<u64>,
-    /// `None` also if only the existence of the key was read.
+    /// `None` also if the value is not cached. Its pages may be unread.
     pub(super) record: Option<Record>,
 }
 
 impl Seen {
-    /// Returns whether `record` is known: the key is absent, or its value was loaded.
-    pub(super) fn is_loaded(&self) -> bool {
+    /// Returns whether `record` is known: the key is absent, or its value is cached.
+    pub(super) fn is_cached(&self) -> bool {
         self.version.is_none() || self.record.is_some()
     }
 }
@@ -164,7 +164,6 @@ impl Layer {
         }
         self.reads.whole |= reads.whole;
         self.reads.versions.extend(reads.versions);
-        // A key that both have read has the same version in both, and the later read may have loaded its value.
         self.reads.keys.extend(reads.keys);
     }
 }

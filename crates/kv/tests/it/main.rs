@@ -18,6 +18,7 @@ mod long_writes;
 mod model;
 mod order;
 mod page;
+mod page_reads;
 mod pages;
 mod pair;
 mod random;

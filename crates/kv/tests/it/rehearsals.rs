@@ -66,7 +66,7 @@ fn script(requests: &[Vec<Bytes>]) -> command::Write {
 }
 
 /// A client's script of these requests, each with words between spaces.
-fn write(connection: u64, requests: &[&str]) -> Write {
+pub fn write(connection: u64, requests: &[&str]) -> Write {
     let requests: Vec<_> = requests.iter().map(|request| args(request)).collect();
     Write::of(connection, 1, Slot::of(b"a"), &script(&requests))
 }
@@ -76,7 +76,7 @@ fn entry(group: &Group, now: u64, writes: &[Write]) -> Proposal {
     entry_over(&Applied(&group.machine), now, writes)
 }
 
-fn entry_over(base: &dyn Base, now: u64, writes: &[Write]) -> Proposal {
+pub fn entry_over(base: &dyn Base, now: u64, writes: &[Write]) -> Proposal {
     let writes: Vec<Bytes> =
         writes.iter().map(|write| write.clone().proposal().to_bytes()).collect();
     // Room for a reply with the longest string, and what goes with it.
