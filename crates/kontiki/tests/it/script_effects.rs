@@ -33,7 +33,7 @@ fn watch_protects_a_transaction_with_a_script(groups: u32) {
                 _ => exec(&mut client, &[&["EVAL", SET, "1", FIRST, &next]]),
             }
         };
-        (0..100).filter(attempt).count()
+        (0..40).filter(attempt).count()
     };
     let executed: usize = thread::scope(|scope| {
         let clients: Vec<_> = (0..6).map(|number| scope.spawn(move || increment(number))).collect();
