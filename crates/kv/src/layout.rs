@@ -32,6 +32,8 @@ const CLEARED: u8 = 0x44;
 const SCRIPT: u8 = 0x45;
 const HELD: u8 = 0x46;
 const DECIDED: u8 = 0x47;
+/// The progress within an entry that is committed in parts.
+pub(crate) const CHECKPOINT: [u8; 1] = [0x48];
 
 /// Version of the rows that follow, whatever the level is.
 pub(crate) const FORMAT: u8 = 1;
@@ -220,7 +222,7 @@ pub(crate) fn moving() -> Bounds {
 
 /// All rows that stand for themselves: those about slots on their way, scripts, and joint writes.
 pub(crate) fn apart() -> Bounds {
-    (vec![STAGED], vec![DECIDED + 1])
+    (vec![STAGED], vec![CHECKPOINT[0] + 1])
 }
 
 /// Keys that are held for a joint write.

@@ -2,35 +2,35 @@
 
 mod aside;
 mod check;
+mod checkpoint;
 mod counts;
 mod evicting;
 mod joint;
 mod rehearsed;
 mod savepoint;
+mod write;
 
 pub use aside::{Aside, Asked};
+use checkpoint::Progress;
 use evicting::Limited;
 
 use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use kontiki_types::plant::{Plant, planted};
-use kontiki_types::{ClientId, Index, Level, LogId, LogTime, Seq, Slot};
+use kontiki_types::{Index, Level, LogId, LogTime, Slot};
 
 use crate::awaited::Awaited;
 use crate::batch::{Batch, Collected, LastRead};
 use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage};
 use crate::check::Sums;
-use crate::clients::{Kept, RETRY_WINDOW_MAX_MS, Record};
 use crate::command::{Read, Write, no_steward};
 use crate::databases;
 use crate::events::Events;
 use crate::expiry::{self, ExpiryCursor, first_due};
-use crate::hash::hash64;
 use crate::joints::Joints;
-use crate::key_rules::refusal_at_apply;
 use crate::layout::{self, read_level};
-use crate::ledger::{Ledger, Tables, free_reply};
+use crate::ledger::{Ledger, Tables};
 use crate::litter::{self, Litter};
 use crate::lookups::Lookups;
 use crate::overlay::{Merged, Overlay, Stored};
@@ -39,19 +39,10 @@ use crate::query::View;
 use crate::steward::{Closed, first_closed};
 use crate::tallies::Tallies;
 use crate::{
-    Access, BadBytes, Body, EventFlags, Gate, KeyEvent, LookupCounts, MachineError, Meter, Outcome,
-    Proposal, QueryAnswer, Reply, Row, SlotRows, Steward, Stewards, Store, Touched, Verdict,
-    WriteRequest, WriteSet,
+    Access, BadBytes, Body, EventFlags, KeyEvent, LookupCounts, MachineError, Meter, Outcome,
+    Proposal, QueryAnswer, Reply, Row, SlotRows, Steward, Stewards, Store, Touched, WriteRequest,
+    WriteSet,
 };
-
-/// A write that was carried out.
-struct Completed<'a> {
-    seq: Seq,
-    slot: Slot,
-    deadline: LogTime,
-    digest: u64,
-    reply: &'a Reply,
-}
 
 /// The state of one group, over a store that holds it.
 #[derive(Debug)]
@@ -98,6 +89,7 @@ pub struct Machine<S> {
     /// What the entries of the current batch have spent of their budgets.
     effort: u64,
     read_budget: Budget,
+    progress: Progress,
     is_new: bool,
     has_failed: bool,
 }
@@ -115,6 +107,7 @@ impl<S: Store> Machine<S> {
         let litter = Litter::of(&tables);
         let next_due = first_due(&rows, tables.generation, 0)?;
         let joints = Joints::open(&rows)?;
+        let progress = Progress::open(&store)?;
         tables.slots.has_databases = databases::are_there(&rows)?;
         if next_due == u64::MAX {
             tables.slots.due_sums.begin_anew();
@@ -149,6 +142,7 @@ impl<S: Store> Machine<S> {
             applying: Index(0),
             effort: 0,
             read_budget: Budget::STANDARD,
+            progress,
             is_new: level.is_none(),
             has_failed: false,
         })
@@ -528,19 +522,19 @@ impl<S: Store> Machine<S> {
         entries: &[(LogId, Option<Bytes>)],
         outcomes: &mut Vec<Outcome>,
     ) -> Result<usize, MachineError> {
-        let mut applied = self.store.applied().index;
-        self.effort = 0;
+        (self.progress.previous, self.effort) = (self.store.applied(), 0);
         for (count, (id, payload)) in entries.iter().enumerate() {
             if count > 0 && self.overlay.bytes_put().max(self.effort) > BATCH_EFFORT_MAX {
                 return Ok(count);
             }
+            let applied = self.progress.previous.index;
             if id.index != applied.next() {
                 return Err(MachineError::Order { applied, found: id.index });
             }
-            applied = id.index;
             if let Some(payload) = payload {
-                self.run_one(applied, payload, outcomes)?;
+                self.run_one(id.index, payload, outcomes)?;
             }
+            self.end_entry(*id);
         }
         Ok(entries.len())
     }
@@ -555,22 +549,23 @@ impl<S: Store> Machine<S> {
             Proposal::decode(payload).map_err(|source| MachineError::Entry { index, source })?;
         self.tables.log_time = self.tables.log_time.max(stamp);
         self.applying = index;
+        if matches!(body, Body::Write(_) | Body::Rehearsed(_))
+            && self.progress.resumes(index).is_none()
+        {
+            self.batch().expire(expiry::PER_WRITE)?;
+        }
         match body {
             Body::Tick => self.batch().expire(expiry::PER_TICK),
             Body::Slots(payload) => self.apply_slots(index, &payload),
             Body::Check(check) => self.check(index, check),
             Body::Evict(victims) => self.evict(&victims),
-            Body::Rehearsed(rehearsed) => {
-                self.batch().expire(expiry::PER_WRITE)?;
-                self.rehearsed(index, *rehearsed, outcomes)
-            }
+            Body::Rehearsed(rehearsed) => self.rehearsed(index, *rehearsed, outcomes),
             Body::Level(level) => {
                 self.level = self.level.max(level);
                 self.put_level();
                 Ok(())
             }
             Body::Write(request) => {
-                self.batch().expire(expiry::PER_WRITE)?;
                 let WriteRequest { client, seq, slot, .. } = request;
                 let verdict = self.write(index, request, Proposal::budget(payload))?;
                 outcomes.push(Outcome { client, seq, slot, index, verdict });
@@ -624,167 +619,6 @@ impl<S: Store> Machine<S> {
             self.next_due = 0;
         }
         Ok(done)
-    }
-
-    /// The slot that keeps `request` from taking effect, if one does.
-    fn closed(&self, index: Index, request: &WriteRequest) -> Result<Option<Closed>, MachineError> {
-        let Some(steward) = &self.steward else { return Ok(None) };
-        let write = decode_command(index, &request.command)?;
-        if matches!(write, Write::Steward { .. }) {
-            return Ok(None);
-        }
-        let mut slots = vec![request.slot];
-        write.each_key(&mut |key| slots.push(Slot::of(key)));
-        let closed = first_closed(&**steward, slots);
-        if closed.is_none() && write.is_flush() {
-            // It would begin another generation of the due index for all slots.
-            let frozen = steward.frozen().map(|slot| Closed { slot, gate: Gate::Frozen });
-            return Ok(frozen.or_else(|| self.held_from(&write)));
-        }
-        Ok(closed.or_else(|| self.held_from(&write)))
-    }
-
-    /// Rules "exactly once" and "connection order", in their order.
-    fn write(
-        &mut self,
-        index: Index,
-        request: WriteRequest,
-        budget: Option<Budget>,
-    ) -> Result<Verdict, MachineError> {
-        if let Some(Closed { slot, gate }) = self.closed(index, &request)? {
-            self.joints.counts.conflicts += u64::from(self.joints.has_keys_of(slot));
-            return Ok(Verdict::Closed { slot, gate });
-        }
-        let mut now = self.tables.log_time;
-        let WriteRequest { client: mut id, seq, slot, deadline, .. } = request;
-        if planted(Plant::RecordsBySeqAlone) {
-            id = ClientId { connection: 0, ..id };
-        }
-        let digest = hash64(0, &request.command);
-        let (refusal, rose) = self.admit(id, &request, digest, false)?;
-        if let Some(verdict) = refusal {
-            if rose {
-                self.ledger.low(id, request.low, now);
-            }
-            return Ok(verdict);
-        }
-
-        let write = decode_command(index, &request.command)?;
-        let mut rose = rose.then_some(request.low);
-        if let (Write::Steward { .. }, Some(low)) = (&write, rose) {
-            // The steward may move log time, and marks and records of the same client with it. What
-            // is read back must come in the same order, and at the same times.
-            self.ledger.low(id, low, now);
-            rose = None;
-        }
-        self.awaited.by = Some(id);
-        let reply = self.execute(write, budget);
-        self.awaited.by = None;
-        let reply = reply?;
-        if planted(Plant::PopWithoutRecord) && matches!(reply, Reply::Bulk(_) | Reply::Array(_)) {
-            return Ok(Verdict::Done(reply));
-        }
-        now = self.tables.log_time;
-        self.complete(id, rose, Completed { seq, slot, deadline, digest, reply: &reply }, now);
-        Ok(Verdict::Done(reply))
-    }
-
-    /// Raises the client's low mark, and returns whether it rose and what keeps the write from being
-    /// carried out. `follows`: the write that it names is carried out with it.
-    fn admit(
-        &mut self,
-        id: ClientId,
-        request: &WriteRequest,
-        digest: u64,
-        follows: bool,
-    ) -> Result<(Option<Verdict>, bool), MachineError> {
-        let now = self.tables.log_time;
-        let &WriteRequest { seq, slot, deadline, low, after, .. } = request;
-        let overlay = &mut self.overlay;
-        let client = self.tables.clients.of(id);
-        let rose = client.raise_low(low, now, |record| free_reply(id, record, overlay));
-        let low = client.low(now);
-
-        let refusal = if let Some(record) = client.record(seq, slot, now) {
-            if record.digest != digest {
-                Some(Verdict::DigestMismatch)
-            } else {
-                let kept = record.reply.clone();
-                Some(Verdict::Done(self.recall(&kept, (id, seq, slot))?))
-            }
-        } else if seq < low
-            || now > deadline
-            || deadline.0 > now.0.saturating_add(RETRY_WINDOW_MAX_MS)
-        {
-            Some(Verdict::Unknown)
-        } else if after
-            .filter(|_| !follows && !planted(Plant::PairReordered))
-            .is_some_and(|after| after >= low && client.record(after, slot, now).is_none())
-            || client.is_full(now)
-        {
-            Some(Verdict::SentBack)
-        } else {
-            None
-        };
-        Ok((refusal, rose))
-    }
-
-    /// Keeps the record of a write that was carried out.
-    fn complete(&mut self, id: ClientId, rose: Option<Seq>, done: Completed<'_>, now: LogTime) {
-        let Completed { seq, slot, deadline, digest, reply } = done;
-        let kept = Kept::of(reply, &mut self.scratch);
-        if matches!(kept, Kept::Row(_)) {
-            let row = match self.scratch.len() {
-                ..SCRATCH_BYTES_MAX => Bytes::copy_from_slice(&self.scratch),
-                _ => std::mem::take(&mut self.scratch).into(),
-            };
-            self.overlay.put(layout::reply(id, seq, slot), row);
-        }
-        let record = Record { seq, deadline, digest, reply: kept, slot };
-        self.ledger.write(id, rose, &record, now);
-        let has_row = record.has_reply_row();
-        let replaced = self.tables.clients.of(id).complete(record);
-        if let Some(dead) = replaced.filter(|_| !has_row) {
-            free_reply(id, &dead, &mut self.overlay);
-        }
-    }
-
-    fn execute(&mut self, write: Write, budget: Option<Budget>) -> Result<Reply, MachineError> {
-        if let Some(refusal) = refusal_at_apply(&write, self.level) {
-            return Ok(refusal);
-        }
-        if let Write::Steward { call } = &write {
-            return self.call_steward(self.applying, call);
-        }
-        if let Write::Joint { step } = write {
-            return self.joint_step(*step, self.tables.log_time, budget);
-        }
-        let reply = self.within_budget(budget, &write, |batch| write.execute(batch))?;
-        let reply = reply.unwrap_or_else(std::convert::identity);
-        if write.leaves_litter() {
-            self.litter.note_flush(&self.tables);
-        }
-        Ok(reply)
-    }
-
-    /// The reply of a record.
-    fn recall(
-        &self,
-        kept: &Kept,
-        (client, seq, slot): (ClientId, Seq, Slot),
-    ) -> Result<Reply, MachineError> {
-        let bytes = match kept {
-            Kept::Ok => return Ok(Reply::Ok),
-            Kept::Nil => return Ok(Reply::Nil),
-            Kept::Integer(number) => return Ok(Reply::Integer(*number)),
-            Kept::Encoded(bytes) => Bytes::copy_from_slice(bytes),
-            Kept::Row(_) => {
-                let key = layout::reply(client, seq, slot);
-                let merged = Merged { store: &self.store, overlay: &self.overlay };
-                merged.get(&key)?.ok_or(BadBytes::new("record: its reply is missing"))?.into_bytes()
-            }
-        };
-        Reply::decode(&bytes).map_err(|error| BadBytes::new(format!("record: {error}")).into())
     }
 
     fn batch(&mut self) -> Batch<'_, S> {
@@ -845,16 +679,6 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 }
-
-fn decode_command(index: Index, command: &Bytes) -> Result<Write, MachineError> {
-    Write::decode(command).map_err(|error| {
-        let source = BadBytes::new(format!("command: {error}"));
-        MachineError::Entry { index, source }
-    })
-}
-
-/// A larger reply takes the scratch buffer along, instead of being copied out of it.
-const SCRATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Rows that [`Machine::tidy`] deletes at once: a few milliseconds.
 const TIDY_ROWS: usize = 1024;

@@ -124,6 +124,13 @@ impl Overlay {
         self.bytes_put
     }
 
+    /// Returns the bytes of the rows that the overlay holds.
+    pub(crate) fn bytes(&self) -> u64 {
+        let bytes =
+            |(key, row): (&Bytes, &Option<Row>)| key.len() + row.as_ref().map_or(0, Row::weight);
+        self.rows.iter().map(bytes).sum::<usize>() as u64
+    }
+
     fn save(&mut self, key: &Bytes) {
         if let Some(undo) = &mut self.undo {
             undo.entry(key.clone()).or_insert_with(|| Saved {

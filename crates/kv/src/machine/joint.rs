@@ -7,7 +7,8 @@ use bytes::Bytes;
 use kontiki_types::plant::{Plant, planted};
 use kontiki_types::{LogTime, Slot};
 
-use super::{Completed, Machine, free_reply};
+use super::Machine;
+use super::write::Completed;
 use crate::budget::{Budget, Scope, Usage, logical_bytes, weight};
 use crate::command::exchange::{self, Share, exchanged_by};
 use crate::command::joint::{
@@ -17,6 +18,7 @@ use crate::command::keyspace::SwapDb;
 use crate::command::{Read, Write, scripts};
 use crate::joined::Joined;
 use crate::joints::JointCounts;
+use crate::ledger::free_reply;
 use crate::steward::Closed;
 use crate::{Access as _, AccessMut as _, BadBytes, Gate, MachineError, Meter, Reply, Store};
 

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use kontiki_types::plant::{Plant, planted};
 use kontiki_types::{ClientId, Index, Level, Seq, Slot};
 
-use super::{Completed, Machine};
+use super::Machine;
+use super::write::Completed;
 use crate::command::Write;
 use crate::joined::Joined;
 use crate::key_rules::VERSION_2_ROW_KEY_BYTES_MAX;
@@ -28,6 +29,9 @@ impl<S: Store> Machine<S> {
         rehearsed: Rehearsed,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
+        if let Some(done) = self.progress.resumes(index) {
+            return self.resume(index, rehearsed, done, outcomes);
+        }
         let mut refusals = Vec::with_capacity(rehearsed.runs.len());
         let mut before: Vec<(ClientId, Seq)> = Vec::new();
         for run in &rehearsed.runs {
@@ -40,11 +44,14 @@ impl<S: Store> Machine<S> {
         if holds {
             self.effective_scripts.push(index);
         }
+        let mut before = 0;
         for (run, refusal) in rehearsed.runs.into_iter().zip(refusals) {
             let Run { client, seq, slot, .. } = run;
+            let first = before;
+            before += run.commands.len() as u64;
             let verdict = match refusal {
                 Some(refusal) => refusal,
-                None if holds => Verdict::Done(self.run_again(run, rehearsed.now)?),
+                None if holds => Verdict::Done(self.run_again(run, rehearsed.now, first, 0)?),
                 None => {
                     if planted(Plant::ScriptHalfDone)
                         && let Some(first) = run.commands.first()
@@ -55,6 +62,29 @@ impl<S: Store> Machine<S> {
                 }
             };
             outcomes.push(Outcome { client, seq, slot, index, verdict });
+        }
+        Ok(())
+    }
+
+    /// Finishes an entry of which `done` commands were committed with a checkpoint.
+    fn resume(
+        &mut self,
+        index: Index,
+        rehearsed: Rehearsed,
+        done: u64,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<(), MachineError> {
+        let mut before = 0;
+        for run in rehearsed.runs {
+            let Run { client, seq, slot, .. } = run;
+            let first = before;
+            before += run.commands.len() as u64;
+            // A checkpoint follows a command, so the write with the last such command has no record yet.
+            let reply = match before < done {
+                true => run.reply,
+                false => self.run_again(run, rehearsed.now, first, done)?,
+            };
+            outcomes.push(Outcome { client, seq, slot, index, verdict: Verdict::Done(reply) });
         }
         Ok(())
     }
@@ -140,14 +170,18 @@ impl<S: Store> Machine<S> {
     }
 
     /// Carries out the commands of a write, at the time at which it was rehearsed: they do now what they
-    /// did then.
+    /// did then. `first` commands of the entry come before them, and `done` commands are to be skipped.
     fn run_again(
         &mut self,
         run: Run,
         now: kontiki_types::LogTime,
+        first: u64,
+        done: u64,
     ) -> Result<crate::Reply, MachineError> {
         self.awaited.by = Some(run.client);
-        for command in &run.commands {
+        for (number, command) in
+            (first + 1..).zip(&run.commands).filter(|(number, _)| *number > done)
+        {
             if let Write::Joint { step } = command {
                 self.joint_step((**step).clone(), now, None)?;
                 continue;
@@ -158,6 +192,7 @@ impl<S: Store> Machine<S> {
             if let Some(error) = batch.failed.take() {
                 return Err(error);
             }
+            self.checkpoint_if_large(number)?;
         }
         self.awaited.by = None;
         if run.commands.iter().any(crate::command::Write::leaves_litter) {

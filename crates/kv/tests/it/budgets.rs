@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use kontiki_kv::command::{self, Parsed, parse};
-use kontiki_kv::{Limit, Machine, MemStore, Proposal, Reply, Store, Verdict};
+use kontiki_kv::{
+    Limit, Machine, MemStore, Proposal, Reply, Row, Store, StoreError, Verdict, WriteSet,
+};
 use kontiki_types::{Index, Level, LogId, LogTime, Slot, Term};
 
 use crate::group::{Group, Write, bulk, parsed};
@@ -324,4 +326,54 @@ fn from_bytes(group: &Group) -> Machine<MemStore> {
     let mut store = MemStore::new();
     store.commit(&mut rows, group.machine.applied()).unwrap();
     Machine::open(store).unwrap()
+}
+
+/// A store that fails after so many commits, as if its node were killed.
+struct Mortal(MemStore, usize);
+
+impl Store for Mortal {
+    type View = <MemStore as Store>::View;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
+        self.0.get(key)
+    }
+
+    fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        self.0.range(from, to, limit)
+    }
+
+    fn commit(&mut self, batch: &mut WriteSet, applied: LogId) -> Result<(), StoreError> {
+        let bytes: usize = batch.iter().flat_map(|(_, row)| row).map(Row::weight).sum();
+        assert!(bytes < 200 << 20, "a commit of {bytes} bytes");
+        self.1 = self.1.checked_sub(1).ok_or_else(|| StoreError::new("killed"))?;
+        self.0.commit(batch, applied)
+    }
+
+    fn applied(&self) -> LogId {
+        self.0.applied()
+    }
+
+    fn view(&self) -> Result<Self::View, StoreError> {
+        self.0.view()
+    }
+}
+
+#[test]
+fn a_huge_entry_without_a_budget_is_committed_in_parts_and_survives_a_crash() {
+    let lines = (0..28).flat_map(|nth| ["INCR n".to_owned(), format!("SETRANGE k{nth} 8000000 x")]);
+    let lines: Vec<String> = lines.collect();
+    let transaction =
+        payload(1, &exec(lines.iter().map(|line| parsed(line))), Logged::WithoutBudget);
+    let scripts = crate::key_rules::script_entry(1, &[&lines[..2], &lines[2..50], &lines[50..]]);
+    for payload in [transaction, scripts.to_bytes()] {
+        let log = [(LogId::new(Term(1), Index(1)), Some(payload))];
+        let mut machine = Machine::open(Mortal(MemStore::new(), 1)).unwrap();
+        assert!(machine.apply(&log, &mut Vec::new()).is_err());
+        let mut group = Group::over(machine.into_store().0);
+        assert_eq!(group.machine.applied(), LogId::ZERO);
+        assert_eq!(group.query("GET n"), bulk("21"));
+        group.machine.apply(&log, &mut Vec::new()).unwrap();
+        assert_eq!((group.query("GET n"), group.query("DBSIZE")), (bulk("28"), Reply::Integer(29)));
+        assert_eq!(group.rows(), 29, "the checkpoint is gone");
+    }
 }

@@ -91,19 +91,21 @@ fn patterns_and_channels_have_limits() {
     assert!(table::resolve(&args(&format!("PUBLISH {huge} message"))).is_err());
 }
 
-/// The entry of a script of cluster version 2, whose keys nobody has checked.
-fn script(group: &mut Group, commands: &[String]) -> Verdict {
-    let request = Write::new(group.machine.applied().index.0, 1, "SET a b").request;
-    let run = Run {
-        client: request.client,
-        seq: request.seq,
-        low: request.low,
-        deadline: request.deadline,
-        after: None,
-        slot: request.slot,
-        digest: 1,
-        commands: commands.iter().map(|command| write(command)).collect(),
-        reply: Reply::Ok,
+/// The entry of scripts of cluster version 2, whose keys and sizes nobody has checked.
+pub fn script_entry(first_client: u64, scripts: &[&[String]]) -> Proposal {
+    let run = |(client, commands): (u64, &&[String])| {
+        let request = Write::new(client, 1, "SET a b").request;
+        Run {
+            client: request.client,
+            seq: request.seq,
+            low: request.low,
+            deadline: request.deadline,
+            after: None,
+            slot: request.slot,
+            digest: 1,
+            commands: commands.iter().map(|command| write(command)).collect(),
+            reply: Reply::Ok,
+        }
     };
     let rehearsed = Rehearsed {
         now: LogTime(0),
@@ -111,9 +113,13 @@ fn script(group: &mut Group, commands: &[String]) -> Verdict {
         keys: Vec::new(),
         versions: Vec::new(),
         scripts: Vec::new(),
-        runs: vec![run],
+        runs: (first_client..).zip(scripts).map(run).collect(),
     };
-    group.write(Proposal { stamp: LogTime(0), body: Body::Rehearsed(Box::new(rehearsed)) })
+    Proposal { stamp: LogTime(0), body: Body::Rehearsed(Box::new(rehearsed)) }
+}
+
+fn script(group: &mut Group, commands: &[String]) -> Verdict {
+    group.write(script_entry(group.machine.applied().index.0, &[commands]))
 }
 
 #[test]

@@ -1,0 +1,213 @@
+//! Applying a client's write: admission, execution and the completion record.
+
+use bytes::Bytes;
+use kontiki_types::plant::{Plant, planted};
+use kontiki_types::{ClientId, Index, LogTime, Seq, Slot};
+
+use super::Machine;
+use crate::budget::Budget;
+use crate::clients::{Kept, RETRY_WINDOW_MAX_MS, Record};
+use crate::command::Write;
+use crate::hash::hash64;
+use crate::key_rules::refusal_at_apply;
+use crate::ledger::free_reply;
+use crate::overlay::Merged;
+use crate::steward::{Closed, first_closed};
+use crate::{BadBytes, Gate, MachineError, Reply, Store, Verdict, WriteRequest, layout};
+
+/// A write that was carried out.
+pub(super) struct Completed<'a> {
+    pub(super) seq: Seq,
+    pub(super) slot: Slot,
+    pub(super) deadline: LogTime,
+    pub(super) digest: u64,
+    pub(super) reply: &'a Reply,
+}
+
+impl<S: Store> Machine<S> {
+    /// The slot that keeps `request` from taking effect, if one does.
+    fn closed(&self, index: Index, request: &WriteRequest) -> Result<Option<Closed>, MachineError> {
+        let Some(steward) = &self.steward else { return Ok(None) };
+        let write = decode_command(index, &request.command)?;
+        if matches!(write, Write::Steward { .. }) {
+            return Ok(None);
+        }
+        let mut slots = vec![request.slot];
+        write.each_key(&mut |key| slots.push(Slot::of(key)));
+        let closed = first_closed(&**steward, slots);
+        if closed.is_none() && write.is_flush() {
+            // It would begin another generation of the due index for all slots.
+            let frozen = steward.frozen().map(|slot| Closed { slot, gate: Gate::Frozen });
+            return Ok(frozen.or_else(|| self.held_from(&write)));
+        }
+        Ok(closed.or_else(|| self.held_from(&write)))
+    }
+
+    /// Rules "exactly once" and "connection order", in their order.
+    pub(super) fn write(
+        &mut self,
+        index: Index,
+        request: WriteRequest,
+        budget: Option<Budget>,
+    ) -> Result<Verdict, MachineError> {
+        if let Some(Closed { slot, gate }) = self.closed(index, &request)? {
+            self.joints.counts.conflicts += u64::from(self.joints.has_keys_of(slot));
+            return Ok(Verdict::Closed { slot, gate });
+        }
+        let mut now = self.tables.log_time;
+        let WriteRequest { client: mut id, seq, slot, deadline, .. } = request;
+        if planted(Plant::RecordsBySeqAlone) {
+            id = ClientId { connection: 0, ..id };
+        }
+        let digest = hash64(0, &request.command);
+        let (refusal, rose) = self.admit(id, &request, digest, false)?;
+        if let Some(verdict) = refusal {
+            if rose {
+                self.ledger.low(id, request.low, now);
+            }
+            return Ok(verdict);
+        }
+
+        let write = decode_command(index, &request.command)?;
+        let mut rose = rose.then_some(request.low);
+        if let (Write::Steward { .. }, Some(low)) = (&write, rose) {
+            // The steward may move log time, and marks and records of the same client with it. What
+            // is read back must come in the same order, and at the same times.
+            self.ledger.low(id, low, now);
+            rose = None;
+        }
+        self.progress.raised_low = rose.map(|low| (id, low));
+        self.awaited.by = Some(id);
+        let reply = self.execute(write, budget);
+        self.awaited.by = None;
+        let reply = reply?;
+        if planted(Plant::PopWithoutRecord) && matches!(reply, Reply::Bulk(_) | Reply::Array(_)) {
+            return Ok(Verdict::Done(reply));
+        }
+        now = self.tables.log_time;
+        self.complete(id, rose, Completed { seq, slot, deadline, digest, reply: &reply }, now);
+        Ok(Verdict::Done(reply))
+    }
+
+    /// Raises the client's low mark, and returns whether it rose and what keeps the write from being
+    /// carried out. `follows`: the write that it names is carried out with it.
+    pub(super) fn admit(
+        &mut self,
+        id: ClientId,
+        request: &WriteRequest,
+        digest: u64,
+        follows: bool,
+    ) -> Result<(Option<Verdict>, bool), MachineError> {
+        let now = self.tables.log_time;
+        let &WriteRequest { seq, slot, deadline, low, after, .. } = request;
+        let overlay = &mut self.overlay;
+        let client = self.tables.clients.of(id);
+        let rose = client.raise_low(low, now, |record| free_reply(id, record, overlay));
+        let low = client.low(now);
+
+        let refusal = if let Some(record) = client.record(seq, slot, now) {
+            if record.digest != digest {
+                Some(Verdict::DigestMismatch)
+            } else {
+                let kept = record.reply.clone();
+                Some(Verdict::Done(self.recall(&kept, (id, seq, slot))?))
+            }
+        } else if seq < low
+            || now > deadline
+            || deadline.0 > now.0.saturating_add(RETRY_WINDOW_MAX_MS)
+        {
+            Some(Verdict::Unknown)
+        } else if after
+            .filter(|_| !follows && !planted(Plant::PairReordered))
+            .is_some_and(|after| after >= low && client.record(after, slot, now).is_none())
+            || client.is_full(now)
+        {
+            Some(Verdict::SentBack)
+        } else {
+            None
+        };
+        Ok((refusal, rose))
+    }
+
+    /// Keeps the record of a write that was carried out.
+    pub(super) fn complete(
+        &mut self,
+        id: ClientId,
+        rose: Option<Seq>,
+        done: Completed<'_>,
+        now: LogTime,
+    ) {
+        let Completed { seq, slot, deadline, digest, reply } = done;
+        let kept = Kept::of(reply, &mut self.scratch);
+        if matches!(kept, Kept::Row(_)) {
+            let row = match self.scratch.len() {
+                ..SCRATCH_BYTES_MAX => Bytes::copy_from_slice(&self.scratch),
+                _ => std::mem::take(&mut self.scratch).into(),
+            };
+            self.overlay.put(layout::reply(id, seq, slot), row);
+        }
+        let record = Record { seq, deadline, digest, reply: kept, slot };
+        self.ledger.write(id, rose, &record, now);
+        let has_row = record.has_reply_row();
+        let replaced = self.tables.clients.of(id).complete(record);
+        if let Some(dead) = replaced.filter(|_| !has_row) {
+            free_reply(id, &dead, &mut self.overlay);
+        }
+    }
+
+    fn execute(&mut self, write: Write, budget: Option<Budget>) -> Result<Reply, MachineError> {
+        if let Some(refusal) = refusal_at_apply(&write, self.level) {
+            return Ok(refusal);
+        }
+        if let Write::Steward { call } = &write {
+            return self.call_steward(self.applying, call);
+        }
+        if let Write::Joint { step } = write {
+            return self.joint_step(*step, self.tables.log_time, budget);
+        }
+        let leaves_litter = write.leaves_litter();
+        let reply = match (write, budget) {
+            (Write::Exec { watched, commands }, None) => {
+                self.exec_unbudgeted(watched, &commands)?
+            }
+            (write, _) => {
+                let reply = self.within_budget(budget, &write, |batch| write.execute(batch))?;
+                reply.unwrap_or_else(std::convert::identity)
+            }
+        };
+        if leaves_litter {
+            self.litter.note_flush(&self.tables);
+        }
+        Ok(reply)
+    }
+
+    /// The reply of a record.
+    pub(super) fn recall(
+        &self,
+        kept: &Kept,
+        (client, seq, slot): (ClientId, Seq, Slot),
+    ) -> Result<Reply, MachineError> {
+        let bytes = match kept {
+            Kept::Ok => return Ok(Reply::Ok),
+            Kept::Nil => return Ok(Reply::Nil),
+            Kept::Integer(number) => return Ok(Reply::Integer(*number)),
+            Kept::Encoded(bytes) => Bytes::copy_from_slice(bytes),
+            Kept::Row(_) => {
+                let key = layout::reply(client, seq, slot);
+                let merged = Merged { store: &self.store, overlay: &self.overlay };
+                merged.get(&key)?.ok_or(BadBytes::new("record: its reply is missing"))?.into_bytes()
+            }
+        };
+        Reply::decode(&bytes).map_err(|error| BadBytes::new(format!("record: {error}")).into())
+    }
+}
+
+fn decode_command(index: Index, command: &Bytes) -> Result<Write, MachineError> {
+    Write::decode(command).map_err(|error| {
+        let source = BadBytes::new(format!("command: {error}"));
+        MachineError::Entry { index, source }
+    })
+}
+
+/// A larger reply takes the scratch buffer along, instead of being copied out of it.
+const SCRATCH_BYTES_MAX: usize = 1 << 20;
