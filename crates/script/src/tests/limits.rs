@@ -93,7 +93,7 @@ fn garbage_does_not_count() {
         // Large garbage beside many small live objects, which make a collection slow.
         "local live = {} for i = 1, 40000 do live[i] = {} end
          for i = 1, 500 do local _ = s .. i end",
-        "for i = 1, 500 do redis.call('exists', s) end",
+        "for i = 1, 500 do redis.call('echo', s) end",
         "for i = 1, 500 do redis.call('setnx', 'k', s) end",
         "for i = 1, 500 do cmsgpack.pack(s, i) end",
     ] {
