@@ -14,6 +14,7 @@ use kontiki_types::{Index, Level, LogTime, Slot};
 pub(crate) use self::pages::Collected;
 
 use crate::awaited::Awaited;
+use crate::budget::SLOT_TABLE_STEPS;
 use crate::collection::pages::Home;
 use crate::events::Events;
 use crate::expiring::Expiring;
@@ -470,6 +471,9 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     }
 
     fn clear(&mut self) {
+        if self.meter.work(SLOT_TABLE_STEPS).is_err() {
+            return;
+        }
         self.awaited.change_all();
         if self.is_one_of_several() {
             return self.delete_each(None);
@@ -478,10 +482,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         let slots = self.tables.slots.used();
         let full: Vec<Slot> =
             slots.filter(|(_, state)| state.rows() > 0).map(|(slot, _)| slot).collect();
-        for slot in full {
-            tracked::clear_tracked(self, slot);
-            self.tables.slots.flush(slot);
-        }
+        full.into_iter().for_each(|slot| self.flush_slot(slot));
         self.tables.generation += 1;
         self.tables.slots.due_sums.begin_anew();
         *self.next_due = u64::MAX;
@@ -507,8 +508,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         let lasting = self.lasting();
         for &slot in slots {
             if self.tables.slots.get(slot).rows() > 0 {
-                tracked::clear_tracked(self, slot);
-                self.tables.slots.flush(slot);
+                self.flush_slot(slot);
             }
         }
         // Rows of the due index that the slots leave are passed over, and go when they are due; if

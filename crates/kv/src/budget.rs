@@ -28,6 +28,9 @@ pub(crate) const ELEMENT_STEPS: u64 = 256;
 /// Visits that it takes to sort an element, or to insert it into a new collection.
 pub(crate) const STORE_PASSES: usize = 4;
 
+/// Steps to go through the table of all slots.
+pub(crate) const SLOT_TABLE_STEPS: u64 = 1 << 16;
+
 /// Bytes that are copied in one step.
 const BYTES_PER_STEP: u64 = 16;
 

@@ -27,7 +27,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kontiki_types::{Index, Level, LogTime, Slot, split_key};
 
-use crate::budget::{BATCH_EFFORT_MAX, Budget, Scope, Usage, logical_bytes};
+use crate::budget::{BATCH_EFFORT_MAX, Budget, SLOT_TABLE_STEPS, Scope, Usage, logical_bytes};
 use crate::command::functions::{
     self, Fcall, Function, FunctionKill, FunctionLoad, FunctionRestore, FunctionStats,
     KeepLibraries, Library, Running,
@@ -784,6 +784,8 @@ impl AccessMut for Rehearsal<'_> {
     }
 
     fn clear(&mut self) {
+        // The error stays with the meter, and cancels the write.
+        drop(self.meter().work(SLOT_TABLE_STEPS));
         self.needs_all();
         if self.database.get().is_some() {
             let keys = self.scan(ScanPosition::START, usize::MAX / 2);

@@ -289,6 +289,11 @@ impl Slots {
         state.pages = state.pages.saturating_add_signed(more);
     }
 
+    /// Returns whether the slot has an incarnation left for [`Slots::flush`].
+    pub(crate) fn can_flush(&self, slot: Slot) -> bool {
+        self.get(slot).incarnation as u32 != u32::MAX
+    }
+
     /// Every key of `slot` is gone: rows written from now on lie under another incarnation.
     pub(crate) fn flush(&mut self, slot: Slot) {
         let state = self.change(slot);

@@ -1,9 +1,9 @@
 //! What entries do to the keys of databases other than 0, and to what is counted of them.
 
 use bytes::Bytes;
-use kontiki_types::{Slot, split_key};
+use kontiki_types::{PAGE_MARK, SYSTEM_DATABASE, Slot, split_key};
 
-use super::Batch;
+use super::{Batch, tracked};
 use crate::command::LASTING;
 use crate::database_keys::DatabaseKeys;
 use crate::layout;
@@ -63,9 +63,28 @@ impl<S: Store> Batch<'_, S> {
         }
     }
 
+    /// Removes every key of a slot, as a rule by starting its next incarnation.
+    pub(super) fn flush_slot(&mut self, slot: Slot) {
+        if self.tables.slots.can_flush(slot) {
+            tracked::clear_tracked(self, slot);
+            return self.tables.slots.flush(slot);
+        }
+        let chosen = self.database.get();
+        for database in 0..=SYSTEM_DATABASE {
+            self.database.set(Some(database));
+            self.delete_each(Some(&[slot]));
+        }
+        self.database.set(chosen);
+    }
+
     /// Deletes the keys of the chosen database one by one; with `only`, those in these slots.
     pub(crate) fn delete_each(&mut self, only: Option<&[Slot]>) {
         let chosen = self.database.get().unwrap_or(0);
+        let all = usize::try_from(self.tables.slots.keys()).unwrap_or(usize::MAX);
+        // No client's key is reserved, so this one can stand for the key space.
+        if self.meter.scan_elements(&PAGE_MARK, all, 0).is_err() {
+            return;
+        }
         let is_meant = |slot: Slot, key: &[u8]| {
             split_key(key).0 == chosen && only.is_none_or(|only| only.binary_search(&slot).is_ok())
         };

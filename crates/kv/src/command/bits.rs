@@ -364,7 +364,7 @@ impl WriteCommand for BitOp {
     }
 
     fn reads(&self, key: &Bytes) -> bool {
-        self.from.contains(key)
+        *key != self.to || self.from.contains(key)
     }
 }
 

@@ -88,6 +88,11 @@ impl Extended {
         }
     }
 
+    /// Returns the steps of a command's budget that it takes to parse and format a number with this text.
+    pub(super) fn steps(text: &[u8]) -> u64 {
+        (text.len() as u64).pow(2) / 32
+    }
+
     /// Whether it is a number that can be added to.
     pub fn is_finite(self) -> bool {
         self.exponent != INFINITE

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_types::{LogTime, Slot};
 
-use super::parsed::{Cost, Parsed, Read, Spread, Write};
+use super::parsed::{Cost, Parsed, Read, Spread, Write, WriteCommand};
 use super::table::forms;
 use crate::{Access, JointStep};
 
@@ -112,24 +112,17 @@ impl Write {
 
     fn read_keys(&self) -> BTreeSet<&Bytes> {
         let mut read = BTreeSet::new();
-        let mut add = |key, is_read: bool| {
-            if is_read {
-                read.insert(key);
-            }
-        };
         match self {
-            Self::Data(command) => command.each_key(&mut |key| add(key, command.reads(key))),
+            Self::Data(command) => read.extend(keys_read_by(&**command)),
             Self::Exec { commands, .. } => {
                 for command in commands {
                     match command {
-                        Parsed::Write(Self::Data(command)) => {
-                            command.each_key(&mut |key| add(key, command.reads(key)));
-                        }
-                        command => command.each_key(&mut |key| add(key, true)),
+                        Parsed::Write(Self::Data(command)) => read.extend(keys_read_by(&**command)),
+                        command => read.extend(command.keys()),
                     }
                 }
             }
-            _ => self.each_key(&mut |key| add(key, true)),
+            _ => self.each_key(&mut |key| read.extend([key])),
         }
         read
     }
@@ -324,6 +317,16 @@ impl Read {
     pub fn counts_down(&self) -> bool {
         matches!(self, Self::Data(command) if command.counts_down())
     }
+}
+
+/// Returns the keys whose values a command may read.
+fn keys_read_by(command: &dyn WriteCommand) -> BTreeSet<&Bytes> {
+    let mut keys = BTreeSet::new();
+    command.each_key(&mut |key| {
+        keys.insert(key);
+    });
+    keys.retain(|key| command.reads(key));
+    keys
 }
 
 /// The slot that several keys have in common.

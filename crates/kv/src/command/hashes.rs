@@ -385,6 +385,7 @@ impl WriteCommand for HIncrByFloat {
             hash.0.insert(&self.field, text.clone());
             Ok((text, true))
         })?;
+        state.meter().work(Extended::steps(&text))?;
         state.tell(EventClass::Hash, "hincrbyfloat", &self.key);
         Ok(Reply::Bulk(text))
     }

@@ -8,6 +8,7 @@ use super::declare::{Cost, ReadCommand, Spread, WriteCommand, command};
 use super::entry::{Category, Entry, Flag, Group};
 use super::exchange::{self, Share, still_key};
 use super::{Parsed, error, glob};
+use crate::budget::SLOT_TABLE_STEPS;
 use crate::position::ScanPosition;
 use crate::{Access, AccessMut, Kind, Meter, Reply};
 
@@ -153,6 +154,7 @@ const DRAW_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl ReadCommand for RandomKey {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
+        state.meter().work(SLOT_TABLE_STEPS)?;
         // What is drawn may lie in a slot that stands still or has left; a few draws find another one.
         let draw =
             |nth: u64| state.random_key(self.choice.wrapping_add(nth.wrapping_mul(DRAW_STEP)));

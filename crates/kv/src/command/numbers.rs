@@ -99,6 +99,7 @@ impl WriteCommand for IncrByFloat {
             return Err(error::fixed(error::NOT_FINITE));
         };
         let text = Bytes::from(sum.format());
+        state.meter().work(Extended::steps(&text))?;
         state.put(&self.key, text.clone(), expires);
         state.tell(EventClass::String, "incrbyfloat", &self.key);
         Ok(Reply::Bulk(text))

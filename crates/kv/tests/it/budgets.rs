@@ -120,6 +120,9 @@ fn a_transaction_beyond_its_budget_has_no_effect() {
         ("LPOS list absent", WORK),
         ("SSCAN set 0 COUNT 9999 MATCH absent", WORK),
         ("PFCOUNT hll hll", WORK),
+        ("INCRBYFLOAT new 1e4000", WORK),
+        ("RANDOMKEY", WORK),
+        ("FLUSHALL", WORK),
     ];
     let mut group = filled();
     let before = data(&group);

@@ -145,7 +145,7 @@ impl WriteCommand for SCombineStore {
     }
 
     fn reads(&self, key: &Bytes) -> bool {
-        self.keys.contains(key)
+        *key != self.to || self.keys.contains(key)
     }
 }
 

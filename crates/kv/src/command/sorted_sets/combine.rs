@@ -188,7 +188,7 @@ impl WriteCommand for ZCombineStore {
     }
 
     fn reads(&self, key: &Bytes) -> bool {
-        self.keys.contains(key)
+        *key != self.to || self.keys.contains(key)
     }
 }
 

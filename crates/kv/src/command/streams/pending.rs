@@ -285,6 +285,7 @@ impl WriteCommand for XClaim {
                 None if self.makes_pending => 1,
                 None => continue,
             };
+            state.meter().hold(self.consumer.len() as u64)?;
             group.see(&self.consumer, now);
             group.set(Pending {
                 id,
@@ -376,6 +377,7 @@ impl WriteCommand for XAutoClaim {
                 continue;
             };
             if is_idle(pending, self.idle, now) {
+                state.meter().hold(self.consumer.len() as u64)?;
                 group.see(&self.consumer, now);
                 let times = pending.times.wrapping_add(i64::from(!self.is_short));
                 let consumer = self.consumer.clone();

@@ -92,6 +92,11 @@ impl WriteCommand for XReadGroup {
 }
 
 impl XReadGroup {
+    /// Charges the consumer's name, which every pending entry holds. Returns whether it fits.
+    fn charge_name(&self, meter: Meter<'_>) -> bool {
+        meter.hold(self.consumer.len() as u64).is_ok()
+    }
+
     fn of(request: Request) -> Self {
         let Request { streams, count, group, is_acknowledged, .. } = request;
         let (group, consumer) = group.unwrap_or_default();
@@ -123,7 +128,7 @@ impl XReadGroup {
     ) -> Result<Vec<Reply>, Reply> {
         group.see(&self.consumer, now);
         let new = stream.after(group.last).take(limit(self.count));
-        let give = |found: &stream::Entry| {
+        let mut give = |found: &stream::Entry| {
             stream.advance(group, found.id);
             if !self.is_acknowledged {
                 let consumer = self.consumer.clone();
@@ -131,7 +136,7 @@ impl XReadGroup {
             }
             entry(found)
         };
-        meter.collect(new.map(give))
+        meter.collect(new.map_while(|found| self.charge_name(meter).then(|| give(found))))
     }
 
     /// Gives the consumer again what is pending with it.
@@ -147,13 +152,14 @@ impl XReadGroup {
         let Some(consumer) = group.consumer(&self.consumer).cloned() else { return Ok(Vec::new()) };
         let start = consumer.pending.partition_point(|id| *id <= after);
         let ids = consumer.pending.range(start..consumer.pending.len());
-        let give = |id: &Id| match (stream.get(*id), group.get(*id).cloned()) {
+        let mut give = |id: &Id| match (stream.get(*id), group.get(*id).cloned()) {
             (Some(found), Some(pending)) => {
                 group.set(Pending { given: now, times: pending.times.wrapping_add(1), ..pending });
                 entry(found)
             }
             _ => Reply::Array(vec![Reply::Bulk(id.text()), Reply::NilArray]),
         };
-        meter.collect(ids.take(limit(self.count)).map(give))
+        let ids = ids.take(limit(self.count));
+        meter.collect(ids.map_while(|id| self.charge_name(meter).then(|| give(id))))
     }
 }
