@@ -4,6 +4,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use crate::cluster::{Client, Cluster, folder};
+use crate::form::amount;
+
+/// Sets the flag when it is dropped, so that a failed assertion ends the other threads of a scope.
+struct SetOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for SetOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
 
 #[test]
 fn databases_of_all_groups_change_places_at_one_moment() {
@@ -33,6 +43,7 @@ fn databases_of_all_groups_change_places_at_one_moment() {
         seen
     };
     thread::scope(|scope| {
+        let stop = SetOnDrop(&is_over);
         let readers = others.iter().map(|node| cluster.client(*node));
         let readers: Vec<_> = readers.map(|client| scope.spawn(|| read(client))).collect();
         let mover = scope.spawn(|| {
@@ -50,7 +61,7 @@ fn databases_of_all_groups_change_places_at_one_moment() {
             }
         }
         mover.join().expect("the moves");
-        is_over.store(true, Ordering::Relaxed);
+        drop(stop);
         assert!(readers.into_iter().all(|reader| reader.join().expect("no error") > 10));
     });
     let mut client = cluster.client(others[0]);
@@ -78,7 +89,7 @@ fn what_follows_a_write_on_large_sets_finds_it_done() {
     let is_over = AtomicBool::new(false);
     let join = |node: usize| {
         let (mut client, own) = (cluster.client(node), format!("{{a}}:of:{node}"));
-        for _ in 0..20 {
+        for _ in 0..amount(4, 20) {
             let joined = (ELEMENTS * 3 / 2).to_string();
             assert_eq!(client.text(&["SUNIONSTORE", &own, "{a}:1", "{a}:2"]), joined);
             assert_eq!(client.text(&["SREM", &own, "element:0", "element:1"]), "2");
@@ -95,6 +106,7 @@ fn what_follows_a_write_on_large_sets_finds_it_done() {
         }
     };
     thread::scope(|scope| {
+        let stop = SetOnDrop(&is_over);
         let others = [1, 2].map(|node| {
             let (is_over, mut client) = (&is_over, cluster.client(node));
             scope.spawn(move || {
@@ -110,7 +122,7 @@ fn what_follows_a_write_on_large_sets_finds_it_done() {
         let join = &join;
         let joiners = [0, 1, 2].map(|node| scope.spawn(move || join(node)));
         joiners.into_iter().for_each(|joiner| joiner.join().expect("no error"));
-        is_over.store(true, Ordering::Relaxed);
+        drop(stop);
         others.into_iter().for_each(|other| other.join().expect("no error"));
     });
 }
