@@ -13,7 +13,7 @@ const TRIES: u32 = 400;
 /// Ports that were looked at. Several processes may choose at the same time, and their nodes listen seconds later: so
 /// each begins at a place of its own.
 static LOOKED_AT: AtomicU32 = AtomicU32::new(0);
-const OF_A_PROCESS: u32 = 16;
+const OF_A_PROCESS: u32 = 24;
 
 /// Chooses free ports of the loopback interface, none twice.
 #[derive(Default)]

@@ -117,6 +117,7 @@ fn settings(config: &Config) -> Result<Settings> {
     settings.output_bytes_max = bytes(config.output_bytes_max);
     settings.entry_bytes_max = bytes(config.entry_bytes_max);
     settings.pipeline_max = config.pipeline_max;
+    settings.redis_mode = config.redis_mode;
     settings.redirect = config.redirect;
     settings.cross_slot = config.cross_slot;
     settings.limit = Limit { bytes: config.maxmemory.0.0, policy: config.maxmemory_policy };
@@ -170,6 +171,8 @@ fn settings(config: &Config) -> Result<Settings> {
 
 fn addresses(config: &Config, settings: &mut Settings) -> Result<()> {
     settings.resp_tls = config.tls_listen.as_deref().map(resolve).transpose()?;
+    settings.resp_cluster = config.listen_cluster.as_deref().map(resolve).transpose()?;
+    settings.resp_cluster_tls = config.tls_listen_cluster.as_deref().map(resolve).transpose()?;
     settings.resp_plain = config.listen.as_deref() != Some(OFF);
     let listen = config.listen.as_deref().filter(|_| settings.resp_plain);
     let first = match listen {

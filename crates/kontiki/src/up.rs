@@ -4,7 +4,7 @@ mod shape;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
@@ -34,6 +34,10 @@ const SAID_MAX: u64 = 4096;
 
 /// How long the nodes have to end before they are killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The distance of a node's cluster port from its Redis port. It is below the HTTP port, so that a cluster needs no
+/// wider range of ports for it, and no round number, so that it misses other clusters with a round base port.
+const CLUSTER_PORT_OFFSET: u16 = 160;
 
 /// What wakes the main thread.
 enum Event {
@@ -85,6 +89,7 @@ struct Planned {
     id: u64,
     dir: PathBuf,
     resp: u16,
+    cluster: u16,
     grpc: u16,
     http: u16,
     pid: u32,
@@ -93,8 +98,13 @@ struct Planned {
 fn plan(args: &UpArgs, nodes: u64) -> Result<Vec<Planned>> {
     let mut free = FreePorts::default();
     let mut port = |offset: u16, id: u64| -> Result<u16> {
-        if args.base_port != 0 {
-            return Ok(args.base_port + offset + id as u16);
+        let fixed = args.base_port + offset + id as u16;
+        // Clients learn the cluster port from the slot map, so any other will do if it is in use.
+        let is_usable = || {
+            offset != CLUSTER_PORT_OFFSET || TcpListener::bind((Ipv4Addr::LOCALHOST, fixed)).is_ok()
+        };
+        if args.base_port != 0 && is_usable() {
+            return Ok(fixed);
         }
         free.choose(|_| true).context("cannot find a free port")
     };
@@ -104,6 +114,7 @@ fn plan(args: &UpArgs, nodes: u64) -> Result<Vec<Planned>> {
                 id,
                 dir: args.dir.join(format!("node-{id}")),
                 resp: port(0, id)?,
+                cluster: port(CLUSTER_PORT_OFFSET, id)?,
                 grpc: port(100, id)?,
                 http: port(200, id)?,
                 pid: 0,
@@ -161,6 +172,7 @@ fn start(
         .arg("--dir")
         .arg(&node.dir)
         .args(["--listen", &format!("127.0.0.1:{}", node.resp)])
+        .args(["--listen-cluster", &format!("127.0.0.1:{}", node.cluster)])
         .args(["--listen-grpc", &format!("127.0.0.1:{}", node.grpc)])
         .args(["--listen-http", &format!("127.0.0.1:{}", node.http)])
         .args(["--parent", &std::process::id().to_string()]);

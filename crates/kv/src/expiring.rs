@@ -20,6 +20,19 @@ pub struct KeyCounts {
     pub size: u64,
 }
 
+impl KeyCounts {
+    /// Returns the sum of both.
+    #[must_use]
+    pub fn and(self, other: Self) -> Self {
+        Self {
+            keys: self.keys + other.keys,
+            expiring: self.expiring.zip(other.expiring).map(|(one, other)| one.and(other)),
+            others: std::array::from_fn(|at| self.others[at].and(other.others[at])),
+            size: self.size + other.size,
+        }
+    }
+}
+
 /// Live keys with an expiry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Expiring {

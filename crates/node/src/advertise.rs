@@ -21,32 +21,40 @@ pub(crate) struct Advertised {
 impl Advertised {
     /// What others are told of a node that listens on `addresses`.
     pub(crate) fn of(settings: &Settings, addresses: &Addresses) -> Self {
-        let all = settings.advertise.as_deref().map(parts);
         let resp = Some(addresses.resp).filter(|resp| resp.port() != 0);
-        let first = resp.or(addresses.resp_tls).map_or(0, |first| first.port());
-        let told = |own: Option<&String>, address: SocketAddr| {
-            let (host, port) = match (own.map(|own| parts(own)), all) {
-                (Some(own), _) => own,
-                // Ports that are mapped together keep their distance.
-                (None, Some((host, port))) => {
-                    let shift = i32::from(address.port()) - i32::from(first);
-                    let shifted = |port| u16::try_from(i32::from(port) + shift).ok();
-                    (host, port.and_then(shifted))
-                }
-                (None, None) => return address.to_string(),
-            };
-            let port = port.unwrap_or(address.port());
-            match host.parse::<IpAddr>() {
-                Ok(ip) => SocketAddr::new(ip, port).to_string(),
-                Err(_) => format!("{host}:{port}"),
-            }
-        };
+        let told = |own, address| advertised(settings, addresses, own, address);
         Self {
             resp: resp.map(|resp| told(None, resp)).unwrap_or_default(),
             resp_tls: addresses.resp_tls.map(|tls| told(None, tls)).unwrap_or_default(),
             grpc: told(settings.advertise_grpc.as_ref(), addresses.grpc),
             http: told(settings.advertise_http.as_ref(), addresses.http),
         }
+    }
+}
+
+/// Returns the address under which others reach the listener on `address`. `own`: the setting for this port alone.
+pub(crate) fn advertised(
+    settings: &Settings,
+    addresses: &Addresses,
+    own: Option<&String>,
+    address: SocketAddr,
+) -> String {
+    let resp = Some(addresses.resp).filter(|resp| resp.port() != 0);
+    let first = resp.or(addresses.resp_tls).map_or(0, |first| first.port());
+    let (host, port) = match (own.map(|own| parts(own)), settings.advertise.as_deref().map(parts)) {
+        (Some(own), _) => own,
+        // Ports that are mapped together keep their distance.
+        (None, Some((host, port))) => {
+            let shift = i32::from(address.port()) - i32::from(first);
+            let shifted = |port| u16::try_from(i32::from(port) + shift).ok();
+            (host, port.and_then(shifted))
+        }
+        (None, None) => return address.to_string(),
+    };
+    let port = port.unwrap_or(address.port());
+    match host.parse::<IpAddr>() {
+        Ok(ip) => SocketAddr::new(ip, port).to_string(),
+        Err(_) => format!("{host}:{port}"),
     }
 }
 

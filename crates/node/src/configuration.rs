@@ -37,14 +37,14 @@ fn fixed(node: &Shared) -> Vec<Setting> {
         form,
         effect: Effect::Refused,
     };
-    let is_sharded = node.atlas().is_sharded();
+    let is_cluster = node.is_cluster_enabled();
     let tls_port = node.addresses.resp_tls.map_or(0, |tls| tls.port());
     vec![
         setting("appendfsync", "always", Form::Word("everysec, always, no")),
         setting("appendonly", "yes", Form::Switch),
         setting("bind", &node.addresses.resp.ip().to_string(), Form::Text),
         setting("client-query-buffer-limit", "1073741824", Form::Memory),
-        setting("cluster-enabled", if is_sharded { "yes" } else { "no" }, Form::Switch),
+        setting("cluster-enabled", if is_cluster { "yes" } else { "no" }, Form::Switch),
         setting("daemonize", "no", Form::Switch),
         setting("databases", &DATABASES.to_string(), NUMBER),
         setting("io-threads", "1", NUMBER),

@@ -302,7 +302,6 @@ impl EventLoop {
             Input::Hush => core.hush(),
             Input::Peer(event) => self.reports.peer(event, clock::now()),
             Input::Slow { group, slots } => core.slow(group, slots),
-            Input::Asked(kind) => core.tell_asked(None, &kind),
             Input::Loads(sender) => drop(sender.send(core.loads())),
             Input::Status(sender) => {
                 let report = StatusReport {
@@ -460,7 +459,7 @@ impl EventLoop {
                     work.push(Work::Task(Task::ChooseVictims { group }));
                 }
                 Effect::Skipped => self.node.skipped_entries(),
-                Effect::Asked(kind) => self.node.registry.asked.heard(&kind, clock::now()),
+                Effect::Asked(_) => {}
                 Effect::Forget(peer) => {
                     info!(node = %peer, "a node that was removed is forgotten");
                     self.reports.forget(peer);
@@ -539,9 +538,6 @@ impl EventLoop {
         info!(node = %peer.id, grpc = peer.grpc, boot = peer.boot, "peer");
         self.peers.set_peer(peer.id, peer.incarnation, &peer.grpc);
         self.apply.give(vec![Work::RememberPeer(peer.clone())], &mut Vec::new());
-        for kind in self.node.registry.asked.all(clock::now()) {
-            self.core.tell_asked(Some(peer.id), &kind);
-        }
     }
 
     /// Shows other threads what they may want to see, and has the state engine persisted when the
@@ -591,6 +587,8 @@ impl EventLoop {
                     warn!("{line}");
                 }
             }
+            self.core.share_key_counts(&self.node.key_counts());
+            self.node.set_remote_keys(self.core.remote_key_counts());
             self.node.metrics.show_resting(self.core.resting());
             self.node.metrics.withheld.set(self.core.withheld().count() as i64);
             let statuses = self.core.statuses();

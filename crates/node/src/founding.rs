@@ -88,6 +88,7 @@ fn own_info(
         readiness: Readiness::Ready,
         level,
         level_max: level,
+        ..NodeInfo::default()
     }
 }
 

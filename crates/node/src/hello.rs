@@ -81,5 +81,6 @@ pub(crate) fn from_proto(node: &proto::NodeInfo) -> NodeInfo {
         readiness: Readiness::Ready,
         level,
         level_max: level,
+        ..NodeInfo::default()
     }
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use kontiki_kv::command::users::Users;
 use kontiki_kv::{Policy, Reply};
 use kontiki_replica::{
-    Atlas, Call, CrossSlot, Description, Host, KillFilter, Message, Pause, Redirect, Refused,
-    SlowCall, Subscriptions, Tracking, TrackingNews, quoted,
+    Atlas, Call, CrossSlot, Description, Host, KillFilter, Message, Pause, Redirect, RedisMode,
+    Refused, SlowCall, Subscriptions, Tracking, TrackingNews, quoted,
 };
 use kontiki_types::{Instant, LogTime, NodeId};
 
@@ -79,20 +79,8 @@ impl Host for Shared {
         self.settings.cross_slot
     }
 
-    fn note_asked(&self, id: u64, library: &str) {
-        let Some((kind, _)) = self.registry.kind(id, library) else { return };
-        if self.registry.asked.note(&kind, clock::now()) {
-            self.events.send(Input::Asked(kind));
-        }
-    }
-
-    fn has_asked(&self, id: u64, library: &str) -> bool {
-        let kind = self.registry.kind(id, library);
-        kind.is_some_and(|(kind, since)| self.registry.asked.has_asked(&kind, since, clock::now()))
-    }
-
-    fn asked_changes(&self) -> u64 {
-        self.registry.asked.changes()
+    fn redis_mode(&self) -> RedisMode {
+        self.settings.redis_mode
     }
 
     fn wall_clock(&self) -> Duration {
@@ -146,7 +134,11 @@ impl Host for Shared {
     }
 
     fn info(&self, sections: &[String]) -> String {
-        info::text(self, sections)
+        self.info_as(RedisMode::Standalone, sections)
+    }
+
+    fn info_as(&self, mode: RedisMode, sections: &[String]) -> String {
+        info::text(self, mode, sections)
     }
 
     fn client_list(&self, ids: &[u64], kind: Option<&str>) -> String {

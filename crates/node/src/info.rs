@@ -7,7 +7,7 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use kontiki_kv::{DatabaseKeys, KeyCounts};
-use kontiki_replica::{COMPATIBLE_WITH, Host, Topic};
+use kontiki_replica::{COMPATIBLE_WITH, Host, RedisMode, Topic};
 use kontiki_types::DATABASES;
 
 use crate::clock;
@@ -33,7 +33,7 @@ const SECTIONS: [(&str, &str, bool); 13] = [
 ];
 
 /// The sections asked for (lower case); none means the default ones.
-pub(crate) fn text(node: &Shared, sections: &[String]) -> String {
+pub(crate) fn text(node: &Shared, mode: RedisMode, sections: &[String]) -> String {
     let asks = |wanted: &str| sections.iter().any(|name| name == wanted);
     let every = asks("all") || asks("everything");
     let defaults = sections.is_empty() || asks("default");
@@ -44,7 +44,7 @@ pub(crate) fn text(node: &Shared, sections: &[String]) -> String {
                 text.push_str("\r\n");
             }
             let _ = write!(text, "# {title}\r\n");
-            for line in section_lines(node, section) {
+            for line in section_lines(node, mode, section) {
                 let _ = write!(text, "{line}\r\n");
             }
         }
@@ -60,17 +60,22 @@ fn port(node: &Shared) -> u16 {
     }
 }
 
-fn section_lines(node: &Shared, section: &str) -> Vec<String> {
+/// Returns the keys that a client sees in this mode.
+fn visible_keys(node: &Shared, mode: RedisMode) -> KeyCounts {
+    if mode == RedisMode::Cluster { node.keys() } else { node.store_keys() }
+}
+
+fn section_lines(node: &Shared, mode: RedisMode, section: &str) -> Vec<String> {
     let statistics = &node.metrics.statistics;
     match section {
-        "server" => server(node),
+        "server" => server(node, mode),
         "clients" => vec![
             format!("connected_clients:{}", node.registry.counts().0),
             format!("maxclients:{}", node.settings.maxclients()),
             format!("blocked_clients:{}", node.registry.blocked()),
             format!("tracking_clients:{}", node.messages.tracking().counts()[0]),
         ],
-        "memory" => memory(node),
+        "memory" => memory(node, mode),
         "persistence" => persistence(node),
         "stats" => stats(node),
         "replication" => replication(node),
@@ -95,19 +100,19 @@ fn section_lines(node: &Shared, section: &str) -> Vec<String> {
         }
         "latencystats" => latencies(statistics),
         "cluster" => {
-            vec![format!("cluster_enabled:{}", u8::from(node.atlas().is_sharded()))]
+            vec![format!("cluster_enabled:{}", u8::from(node.is_cluster_enabled()))]
         }
-        "keyspace" => keyspace(node.keys(), node),
+        "keyspace" => keyspace(visible_keys(node, mode), node),
         _ => Vec::new(),
     }
 }
 
-fn server(node: &Shared) -> Vec<String> {
+fn server(node: &Shared, mode: RedisMode) -> Vec<String> {
     let uptime = clock::now().since(node.started).as_secs();
     let mut lines = vec![
         format!("redis_version:{COMPATIBLE_WITH}"),
         format!("kontiki_version:{}", env!("CARGO_PKG_VERSION")),
-        format!("redis_mode:{}", if node.atlas().is_sharded() { "cluster" } else { "standalone" }),
+        format!("redis_mode:{}", mode.name()),
         format!("os:{}", std::env::consts::OS),
         format!("arch_bits:{}", usize::BITS),
         format!("process_id:{}", std::process::id()),
@@ -123,10 +128,10 @@ fn server(node: &Shared) -> Vec<String> {
     lines
 }
 
-fn memory(node: &Shared) -> Vec<String> {
+fn memory(node: &Shared, mode: RedisMode) -> Vec<String> {
     let (resident, limit) = (metrics::resident_bytes(), node.limit());
     // What is compared with the limit.
-    let used = if limit.bytes > 0 { node.keys().size } else { resident };
+    let used = if limit.bytes > 0 { visible_keys(node, mode).size } else { resident };
     let mut lines = vec![
         format!("used_memory:{used}"),
         format!("used_memory_human:{}", human(used)),

@@ -9,7 +9,7 @@ use kontiki_net::PeerEvent;
 use kontiki_raft::SnapshotMeta;
 use kontiki_replica::steward::Beginning;
 use kontiki_replica::{
-    Ask, Caller, ChangeFailure, ChangeKind, ClientKind, FIRST_GROUP, Found, GroupStatus, Look,
+    Ask, Caller, ChangeFailure, ChangeKind, FIRST_GROUP, Found, GroupStatus, Look,
     Message, NodeInfo, Question, Rehearsal, Request, ScriptTrace, Target,
 };
 use kontiki_shard::SlotSet;
@@ -75,8 +75,6 @@ pub(crate) enum Input {
     Begin { group: GroupId, member: Member, beginning: Beginning },
     /// From the task that moves replicas: the group has left.
     Remove { group: GroupId, member: Member },
-    /// From a connection: a client of this kind has asked for the map of slots.
-    Asked(ClientKind),
     /// From an operator's request: how much work slots make.
     Loads(oneshot::Sender<Loads>),
     /// Somebody wants to know.

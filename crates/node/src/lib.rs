@@ -14,7 +14,6 @@
 mod admin;
 mod advertise;
 mod apply;
-mod asked;
 mod beside;
 mod caching;
 mod certificates;
@@ -88,7 +87,7 @@ mod wire;
 mod word;
 
 pub use error::StartError;
-pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect};
+pub use kontiki_replica::{CrossSlot, GroupConfig, Redirect, RedisMode};
 pub use listening::Addresses;
 pub use settings::{Membership, RaftLimits, Settings};
 pub use start::{Founded, format_cluster, founded, is_formatted, run};

@@ -29,6 +29,8 @@ pub struct Addresses {
 pub(crate) struct Listeners {
     pub(crate) resp: Option<TcpListener>,
     pub(crate) resp_tls: Option<TcpListener>,
+    /// The cluster ports, plain and TLS.
+    pub(crate) cluster: [Option<TcpListener>; 2],
     pub(crate) grpc: std::net::TcpListener,
     pub(crate) http: TcpListener,
 }
@@ -42,17 +44,22 @@ impl Listeners {
                 .await
                 .map_err(|source| StartError::Bind { address, source })
         };
-        let resp = match settings.resp_plain {
-            true => Some(bind(settings.resp).await?),
-            false => None,
+        let bind_some = async |address: Option<SocketAddr>| match address {
+            Some(address) => bind(address).await.map(Some),
+            None => Ok(None),
         };
-        let resp_tls = match settings.resp_tls {
-            Some(address) => Some(bind(address).await?),
-            None => None,
-        };
+        let resp = bind_some(Some(settings.resp).filter(|_| settings.resp_plain)).await?;
+        let resp_tls = bind_some(settings.resp_tls).await?;
+        let [plain, tls] = settings.cluster_ports();
+        let cluster = [bind_some(plain).await?, bind_some(tls).await?];
         let http = bind(settings.http).await?;
         let grpc = bind(settings.grpc).await?.into_std().map_err(StartError::Listener)?;
-        Ok(Self { resp, resp_tls, grpc, http })
+        Ok(Self { resp, resp_tls, cluster, grpc, http })
+    }
+
+    /// Returns the addresses of the cluster ports, plain and TLS.
+    pub(crate) fn cluster_addresses(&self) -> [Option<SocketAddr>; 2] {
+        self.cluster.each_ref().map(|listener| listener.as_ref()?.local_addr().ok())
     }
 
     pub(crate) fn addresses(&self) -> Result<Addresses, StartError> {

@@ -23,6 +23,10 @@ struct Line {
     /// Older builds neither write nor read it.
     #[serde(default)]
     resp_tls: String,
+    #[serde(default)]
+    resp_cluster: String,
+    #[serde(default)]
+    resp_cluster_tls: String,
     grpc: String,
     http: String,
     #[serde(default)]
@@ -61,6 +65,8 @@ pub(crate) fn write<'a>(dir: &Path, peers: impl Iterator<Item = &'a NodeInfo>) -
             boot: peer.boot,
             resp: peer.resp.clone(),
             resp_tls: peer.resp_tls.clone(),
+            resp_cluster: peer.resp_cluster.clone(),
+            resp_cluster_tls: peer.resp_cluster_tls.clone(),
             grpc: peer.grpc.clone(),
             http: peer.http.clone(),
             level: peer.level.get(),
@@ -88,6 +94,8 @@ pub(crate) fn read(dir: &Path) -> Result<Vec<NodeInfo>, StartError> {
         pid: 0,
         resp: line.resp,
         resp_tls: line.resp_tls,
+        resp_cluster: line.resp_cluster,
+        resp_cluster_tls: line.resp_cluster_tls,
         grpc: line.grpc,
         http: line.http,
         readiness: Readiness::Ready,

@@ -21,7 +21,9 @@ impl Settings {
         let plain = Some(self.resp).filter(|_| self.resp_plain);
         // Who has to show a certificate needs no password.
         let is_open = self.client_certificates != ClientCertificates::Required;
-        let open = [plain, self.resp_tls.filter(|_| is_open)];
+        let [cluster, cluster_tls] = self.cluster_ports();
+        let open =
+            [plain, cluster, self.resp_tls.filter(|_| is_open), cluster_tls.filter(|_| is_open)];
         if let Some(open) = open.into_iter().flatten().find(beyond)
             && self.security.password.is_none()
         {
@@ -81,6 +83,13 @@ mod tests {
         settings.grpc = "0.0.0.0:7101".parse().expect("an address");
         settings.advertise = advertise.map(str::to_owned);
         settings
+    }
+
+    #[test]
+    fn a_cluster_port_beyond_loopback_needs_a_password() {
+        let mut settings = Settings::new(NodeId(1), "dir".into(), 7000);
+        settings.resp_cluster = "0.0.0.0:7161".parse().ok();
+        assert!(settings.refusal().expect("refused").contains("0.0.0.0:7161"));
     }
 
     #[test]

@@ -6,12 +6,11 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use kontiki_replica::{Answer, Caller, ClientKind, Description, Heard, KillFilter, Question};
+use kontiki_replica::{Answer, Caller, Description, Heard, KillFilter, Question};
 use kontiki_types::Instant;
 use tokio::sync::{Notify, oneshot};
 use tracing::warn;
 
-use crate::asked::Asked;
 use crate::clock;
 use crate::outbox::Outbox;
 use crate::output_limits::OutputLimit;
@@ -33,7 +32,6 @@ pub(crate) struct Registry {
     full: Arc<AtomicUsize>,
     /// Native calls, by ticket.
     calls: Mutex<BTreeMap<u64, oneshot::Sender<Answer>>>,
-    pub(crate) asked: Asked,
     next: AtomicU64,
     open: AtomicUsize,
     accepted: AtomicU64,
@@ -51,7 +49,6 @@ impl Registry {
             entries: Mutex::default(),
             full: Arc::default(),
             calls: Mutex::default(),
-            asked: Asked::default(),
             next: AtomicU64::new(0),
             open: AtomicUsize::new(0),
             accepted: AtomicU64::new(0),
@@ -211,14 +208,6 @@ impl Registry {
             Some(entry) => entry.outbox.put_off(read),
             None => Some(read),
         }
-    }
-
-    /// The kind of the client on connection `id`, which is of this library.
-    pub(crate) fn kind(&self, id: u64, library: &str) -> Option<(ClientKind, Instant)> {
-        let entries = self.lock();
-        let entry = entries.get(&id)?;
-        let address = entry.peer.ip().to_canonical().to_string();
-        Some((ClientKind { address, library: library.to_owned() }, entry.since))
     }
 
     pub(crate) fn describe(&self, id: u64, description: &Description) {

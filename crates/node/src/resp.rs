@@ -6,7 +6,7 @@
 //! node closes its sending half first. So all replies arrive, and commands that the client sent too late are not
 //! executed.
 //!
-//! Data connections of a library for clusters close in another way: with their next command, which is not
+//! Data connections on a cluster port close in another way: with their next command, which is not
 //! executed. The library sends the command to another node, and asks for the map of slots. If it lost the
 //! connection in a quiet moment, it would not ask. After a restart of all nodes that it knows, it would have no
 //! connection left.
@@ -56,17 +56,25 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// How long a client has to close its half.
 const LINGER: Duration = Duration::from_millis(300);
 
+/// The kind of Redis port that accepted a connection.
+#[derive(Clone, Copy)]
+pub(crate) struct ListenerKind {
+    pub(crate) port: Port,
+    /// Whether it is a cluster port.
+    pub(crate) is_cluster: bool,
+}
+
 /// Takes connections until `stop` says so.
 pub(crate) async fn serve(
     listener: TcpListener,
-    port: Port,
+    kind: ListenerKind,
     node: Arc<Shared>,
     mut stop: watch::Receiver<bool>,
 ) {
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
-                Ok((stream, peer)) => accept((stream, peer), port, &node, &stop),
+                Ok((stream, peer)) => accept((stream, peer), kind, &node, &stop),
                 Err(error) => {
                     // Out of file descriptors, most likely: the next attempt may find one.
                     warn!(%error, "cannot accept a connection");
@@ -80,7 +88,7 @@ pub(crate) async fn serve(
 
 fn accept(
     (stream, peer): (TcpStream, SocketAddr),
-    port: Port,
+    kind: ListenerKind,
     node: &Arc<Shared>,
     stop: &watch::Receiver<bool>,
 ) {
@@ -88,7 +96,7 @@ fn accept(
     let local = stream.local_addr().unwrap_or(peer);
     let _ = stream.set_nodelay(true);
     let Some((id, outbox)) = node.registry.open(peer, local, node.settings.maxclients()) else {
-        if port == Port::Plain {
+        if kind.port == Port::Plain {
             // Best effort: whoever is refused may not even read.
             let _ = stream.try_write(b"-ERR max number of clients reached\r\n");
         }
@@ -97,14 +105,14 @@ fn accept(
     let stop = stop.clone();
     outbox.gauges.descriptor.store(stream.as_raw_fd(), Ordering::Relaxed);
     tokio::spawn(async move {
-        let wire = match port {
+        let wire = match kind.port {
             Port::Plain => Ok(Wire::new(stream)),
             Port::Tls => greet(stream, &node, stop).await,
         };
         let ended = match wire {
             Ok(wire) => {
                 let client = node.client_id(id);
-                Session::new(wire, port, (id, client), outbox, Arc::clone(&node)).run().await
+                Session::new(wire, kind, (id, client), outbox, Arc::clone(&node)).run().await
             }
             Err(error) => Err(error),
         };
@@ -162,7 +170,7 @@ struct Session {
 impl Session {
     fn new(
         wire: Wire,
-        port: Port,
+        kind: ListenerKind,
         (id, client): (u64, ClientId),
         outbox: Arc<Outbox>,
         node: Arc<Shared>,
@@ -171,12 +179,13 @@ impl Session {
         let mut parser = RequestParser::new(node.settings.request_limits());
         parser.set_authenticated(open);
         let limits = node.settings.connection_limits();
+        let connection = Connection::new(id, client, open, limits)
+            .with_budget(node.transactions.clone())
+            .with_reply_max(node.settings.output_bytes_max)
+            .at(kind.port);
         Self {
             wire,
-            connection: Connection::new(id, client, open, limits)
-                .with_budget(node.transactions.clone())
-                .with_reply_max(node.settings.output_bytes_max)
-                .at(port),
+            connection: if kind.is_cluster { connection.on_cluster_port() } else { connection },
             parser,
             input: BytesMut::new(),
             output: Output::new(Arc::clone(&node.flow)),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use kontiki_kv::Limit;
 use kontiki_net::{ClientCertificates, Limits, LiveSecurity, PeerConfig, Security};
 use kontiki_raft::{Config, Lease};
-use kontiki_replica::{ConnectionLimits, CrossSlot, GroupConfig, Redirect};
+use kontiki_replica::{ConnectionLimits, CrossSlot, GroupConfig, Redirect, RedisMode};
 use kontiki_resp::RequestLimits;
 use kontiki_types::{Incarnation, Level, Member, NodeId, ReplicaId};
 
@@ -120,6 +120,10 @@ pub struct Settings {
     pub resp_tls: Option<SocketAddr>,
     /// Whether those must show a certificate.
     pub client_certificates: ClientCertificates,
+    /// The cluster port: the address that the slot map names instead of `resp`.
+    pub resp_cluster: Option<SocketAddr>,
+    /// The cluster port for TLS: the address that the slot map names instead of `resp_tls`.
+    pub resp_cluster_tls: Option<SocketAddr>,
     /// Where it listens for peers and native clients.
     pub grpc: SocketAddr,
     /// Where it listens for metrics and health checks.
@@ -153,6 +157,8 @@ pub struct Settings {
     pub entry_bytes_max: usize,
     /// Unanswered commands of one connection.
     pub pipeline_max: usize,
+    /// The kind of Redis server that clients see.
+    pub redis_mode: RedisMode,
     /// Who is told MOVED.
     pub redirect: Redirect,
     /// What becomes of commands on keys of several slots.
@@ -202,6 +208,8 @@ impl Settings {
             resp_plain: true,
             resp_tls: None,
             client_certificates: ClientCertificates::default(),
+            resp_cluster: None,
+            resp_cluster_tls: None,
             grpc: port(100),
             http: port(200),
             advertise: None,
@@ -217,6 +225,7 @@ impl Settings {
             output_bytes_max: 128 << 20,
             entry_bytes_max: 8 << 20,
             pipeline_max: 1024,
+            redis_mode: RedisMode::default(),
             redirect: Redirect::default(),
             cross_slot: CrossSlot::default(),
             limit: Limit::default(),
@@ -233,6 +242,12 @@ impl Settings {
             allocator: None,
             move_stops: None,
         }
+    }
+
+    /// Returns the cluster ports to open, plain and TLS: none if all clients are treated alike.
+    pub(crate) fn cluster_ports(&self) -> [Option<SocketAddr>; 2] {
+        let is_needed = self.redis_mode == RedisMode::Auto && self.redirect != Redirect::Always;
+        [self.resp_cluster, self.resp_cluster_tls].map(|address| address.filter(|_| is_needed))
     }
 
     /// What holds of security while the node runs.
@@ -252,6 +267,7 @@ pub(crate) struct LiveSettings {
     pub(crate) writes_bytes_max: usize,
     entry_bytes_max: usize,
     pipeline_max: usize,
+    pub(crate) redis_mode: RedisMode,
     pub(crate) redirect: Redirect,
     pub(crate) cross_slot: CrossSlot,
     pub(crate) client_certificates: ClientCertificates,
@@ -270,6 +286,7 @@ impl LiveSettings {
                 .max(settings.entry_bytes_max),
             entry_bytes_max: settings.entry_bytes_max,
             pipeline_max: settings.pipeline_max,
+            redis_mode: settings.redis_mode,
             redirect: settings.redirect,
             cross_slot: settings.cross_slot,
             client_certificates: settings.client_certificates,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_net::LiveSecurity;
-use kontiki_replica::{Atlas, Host, QueueBudget};
+use kontiki_replica::{Atlas, Host, QueueBudget, RedisMode};
 use kontiki_storage::engine::EngineMeter;
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, NodeId};
 use tokio::sync::Notify;
@@ -93,6 +93,8 @@ pub(crate) struct View {
     pub(crate) serving: AtomicU32,
     /// Live keys of each group with a replica here.
     keys: Mutex<BTreeMap<GroupId, KeyCounts>>,
+    /// Live keys of the other groups, as their leaders report them.
+    remote_keys: Mutex<Option<KeyCounts>>,
     /// The log's disk is (nearly) full.
     pub(crate) storage_full: AtomicBool,
     /// Writes of callers of this node that are not applied yet.
@@ -177,15 +179,39 @@ impl Shared {
     pub(crate) fn keys(&self) -> KeyCounts {
         let atlas = self.atlas();
         let counts = |group: GroupId| !atlas.is_sharded() || atlas.leader(group) == Some(self.id);
+        self.sum_keys(counts)
+    }
+
+    /// Returns the live keys of the whole store.
+    pub(crate) fn store_keys(&self) -> KeyCounts {
+        let local = self.sum_keys(|_| true);
+        let remote = *self.view.remote_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        remote.map_or(local, |remote| local.and(remote))
+    }
+
+    fn sum_keys(&self, counts: impl Fn(GroupId) -> bool) -> KeyCounts {
         let all = self.view.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let counted = all.iter().filter(|(group, _)| counts(**group)).map(|(_, keys)| keys);
+        let counted = all.iter().filter(|(group, _)| counts(**group)).map(|(_, keys)| *keys);
         let none = KeyCounts { expiring: Some(Expiring::default()), ..KeyCounts::default() };
-        counted.fold(none, |sum, one| KeyCounts {
-            keys: sum.keys + one.keys,
-            expiring: sum.expiring.zip(one.expiring).map(|(sum, one)| sum.and(one)),
-            others: std::array::from_fn(|at| sum.others[at].and(one.others[at])),
-            size: sum.size + one.size,
-        })
+        counted.fold(none, KeyCounts::and)
+    }
+
+    /// Returns the live keys of each local replica.
+    pub(crate) fn key_counts(&self) -> BTreeMap<GroupId, KeyCounts> {
+        self.view.keys.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set_remote_keys(&self, keys: Option<KeyCounts>) {
+        *self.view.remote_keys.lock().unwrap_or_else(PoisonError::into_inner) = keys;
+    }
+
+    /// Returns whether cluster clients are to take the store for a Redis Cluster. Some of them check this on the
+    /// ordinary port before they request the slot map.
+    pub(crate) fn is_cluster_enabled(&self) -> bool {
+        match self.settings.redis_mode {
+            RedisMode::Auto => self.atlas().is_sharded(),
+            mode => mode == RedisMode::Cluster,
+        }
     }
 
     /// What the keys of the store may take.

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tracing::{info, warn};
 
 use crate::admin::Operators;
-use crate::advertise::Advertised;
+use crate::advertise::{Advertised, advertised};
 use crate::apply::{self, ApplyStage, Work};
 use crate::beside::Beside;
 use crate::certificates;
@@ -49,7 +49,7 @@ use crate::peers_file::{self, Peers};
 use crate::persist;
 use crate::placing;
 use crate::reports::report_peer_events;
-use crate::resp;
+use crate::resp::{self, ListenerKind};
 use crate::scripts;
 use crate::scrub::Scrubber;
 use crate::settings::{LiveSettings, Membership, Settings};
@@ -119,6 +119,10 @@ impl Node {
         let identity = directory.identity().clone();
         let boot = directory.boots();
         let Advertised { resp, resp_tls, grpc, http } = Advertised::of(&settings, &addresses);
+        let [resp_cluster, resp_cluster_tls] = listeners.cluster_addresses().map(|address| {
+            address
+                .map_or(String::new(), |address| advertised(&settings, &addresses, None, address))
+        });
         let me = NodeInfo {
             id: identity.node,
             incarnation: identity.incarnation,
@@ -126,6 +130,8 @@ impl Node {
             pid: std::process::id(),
             resp,
             resp_tls,
+            resp_cluster,
+            resp_cluster_tls,
             grpc,
             http,
             readiness: Readiness::Starting,
@@ -321,11 +327,23 @@ impl Node {
         let stopped = |mut receiver: watch::Receiver<bool>| async move {
             let _ = receiver.changed().await;
         };
-        let serve_redis = |listener, port| {
-            tokio::spawn(resp::serve(listener, port, Arc::clone(&node), stop_receiver.clone()))
+        let serve_redis = |(listener, port, is_cluster): (Option<_>, _, _)| {
+            let (node, stop) = (Arc::clone(&node), stop_receiver.clone());
+            Some(tokio::spawn(resp::serve(
+                listener?,
+                ListenerKind { port, is_cluster },
+                node,
+                stop,
+            )))
         };
-        let resp = listeners.resp.map(|listener| serve_redis(listener, Port::Plain));
-        let resp_tls = listeners.resp_tls.map(|listener| serve_redis(listener, Port::Tls));
+        let [cluster, cluster_tls] = listeners.cluster;
+        let redis_ports = [
+            (listeners.resp, Port::Plain, false),
+            (listeners.resp_tls, Port::Tls, false),
+            (cluster, Port::Plain, true),
+            (cluster_tls, Port::Tls, true),
+        ];
+        let redis_ports = redis_ports.map(serve_redis);
         tokio::spawn(certificates::watch(
             settings.live(),
             certificates::called(&settings, &node.addresses),
@@ -383,7 +401,7 @@ impl Node {
         node.events.send(Input::Stop);
         peers.shutdown();
         let (_, _, _, _) = tokio::join!(http, moving, placing, fetching);
-        for serving in [resp, resp_tls].into_iter().flatten() {
+        for serving in redis_ports.into_iter().flatten() {
             let _ = serving.await;
         }
         // What is left after that is streams of other nodes, which end with the process.

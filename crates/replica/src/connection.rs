@@ -21,6 +21,7 @@ mod host;
 mod joint;
 mod local;
 mod map;
+mod mode;
 mod moment;
 mod monitor;
 mod muting;
@@ -50,6 +51,7 @@ pub use account::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, SlowCall};
 pub use budget::QueueBudget;
 pub use host::{Description, Host, KillFilter};
 pub use local::COMPATIBLE_WITH;
+pub use mode::RedisMode;
 pub use monitor::quoted;
 pub use pause::Pause;
 pub use route::{CrossSlot, Redirect};
@@ -199,6 +201,7 @@ pub struct Connection {
     muting: Muting,
     /// What it is told of other nodes.
     port: Port,
+    is_on_cluster_port: bool,
     authenticated: bool,
     login: Option<Login>,
     closing: bool,
@@ -247,6 +250,7 @@ impl Connection {
             database_before: None,
             muting: Muting::default(),
             port: Port::default(),
+            is_on_cluster_port: false,
             authenticated,
             login: None,
             closing: false,
@@ -334,12 +338,6 @@ impl Connection {
     /// WATCH.
     pub fn is_in_transaction(&self) -> bool {
         self.transaction.is_some() || !self.watched.is_empty()
-    }
-
-    /// Whether the client seems to have the map of slots although it never asked for it here.
-    pub fn is_of_cluster_library(&mut self, host: &dyn Host) -> bool {
-        self.learn_manners(host);
-        self.manners.is_of_cluster_library()
     }
 
     /// Bytes to write to the socket, in order. The caller takes them.
@@ -515,7 +513,6 @@ impl Connection {
         if let Some(refusal) = self.lacks_rights(entry, args, host) {
             return self.reject(refusal);
         }
-        self.learn_manners(host);
         if self.transaction.is_some() {
             if entry.is(Flag::NoMulti) {
                 return self.reject(error("ERR Command not allowed inside a transaction"));

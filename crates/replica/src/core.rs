@@ -6,6 +6,7 @@ mod gone;
 mod held;
 mod hush;
 mod keep;
+mod key_counts;
 mod levels;
 mod limit;
 mod line;
@@ -50,6 +51,7 @@ use crate::vocabulary::{
 };
 use crate::watch::Watch;
 use arrive::Arrival;
+use key_counts::RemoteKeys;
 use limit::Memory;
 use messages::Mail;
 use news::Gossip;
@@ -116,6 +118,7 @@ pub struct Core {
     infos: BTreeMap<NodeId, NodeInfo>,
     gossip: Gossip,
     mail: Mail,
+    remote_keys: RemoteKeys,
     /// How much the keys of the store may take. The latest word of any node holds.
     limit: LimitSetting,
     memory: Memory,
@@ -174,6 +177,7 @@ impl Core {
             reads_are_slow: false,
             gossip: Gossip::default(),
             mail: Mail::default(),
+            remote_keys: RemoteKeys::default(),
             limit: LimitSetting::default(),
             memory: Memory::default(),
             walls: WallClocks::default(),
@@ -413,7 +417,7 @@ impl Core {
             return;
         }
         if let Some(known) = self.infos.get(&info.id) {
-            info.keep_levels(known);
+            info.keep_omitted(known);
         }
         // Of two boots of a directory the later one holds. Another directory is believed only at
         // the node's own word: others may still tell of the one before.

@@ -228,7 +228,7 @@ pub enum Effect {
     },
     /// A node told where it is, for the first time or anew.
     Info(NodeInfo),
-    /// A client of this kind has asked another node for the map of slots.
+    /// A client of this kind has asked an older node for the slot map. Drivers ignore it.
     Asked(ClientKind),
     /// A script has taken effect that published this: hand it to the subscribers at all nodes.
     Said(Message),

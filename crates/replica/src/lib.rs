@@ -32,8 +32,8 @@ pub use self::atlas::{Atlas, GroupPlace, Laggard, Unserved};
 pub use self::core::{Core, Opened};
 pub use connection::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, COMPATIBLE_WITH, Call, Connection, ConnectionLimits,
-    CrossSlot, Description, Host, KillFilter, Pause, Port, QueueBudget, Redirect, Refused,
-    SlowCall, StampedWrite, native_command, quoted, reply_bytes, reply_too_large,
+    CrossSlot, Description, Host, KillFilter, Pause, Port, QueueBudget, Redirect, RedisMode,
+    Refused, SlowCall, StampedWrite, native_command, quoted, reply_bytes, reply_too_large,
 };
 pub use effect::{Effect, Pace, ScriptTrace};
 pub use group::{GroupConfig, GroupStatus, Rehearsal, level_of};

@@ -51,6 +51,7 @@ pub enum Refusal {
 
 /// One message of a frame.
 #[derive(Debug)]
+#[allow(clippy::large_enum_variant, reason = "decoded and handled one at a time")]
 pub enum PeerMessage {
     /// A message of the consensus core.
     Raft(GroupId, Message<Bytes>),
@@ -192,6 +193,8 @@ impl FrameBuilder {
             });
             put_text(&info.resp_tls, out);
             out.extend([info.level.get(), info.level_max.get()]);
+            put_text(&info.resp_cluster, out);
+            put_text(&info.resp_cluster_tls, out);
         });
     }
 
@@ -390,6 +393,10 @@ impl Frame {
             info.level = Level::at_most(self.u8(end)?);
             info.level_max = Level::at_most(self.u8(end)?);
         }
+        if self.at < end {
+            info.resp_cluster = self.address(end)?;
+            info.resp_cluster_tls = self.address(end)?;
+        }
         Ok(info)
     }
 
@@ -470,7 +477,7 @@ impl Frame {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_kv::{Gate, Reply};
+    use kontiki_kv::{Expiring, Gate, KeyCounts, Reply};
     use kontiki_raft::StorageSpace;
     use kontiki_types::{Epoch, Term};
 
@@ -486,6 +493,7 @@ mod tests {
             id: NodeId(3),
             resp: "127.0.0.1:7003".into(),
             resp_tls: "127.0.0.1:7403".into(),
+            resp_cluster: "127.0.0.1:7163".into(),
             readiness: Readiness::Stopping,
             level_max: Level::NEWEST,
             ..NodeInfo::default()
@@ -502,6 +510,7 @@ mod tests {
             mail: Some(12),
             events: EventSetting::default(),
             limit: LimitSetting::default(),
+            keys: Some(key_counts()),
         });
         builder.led(&led());
         let asker = Asker { life, number: 4 };
@@ -514,6 +523,13 @@ mod tests {
         builder.work(&[(Slot::of(b"k"), 70_000), (Slot::of(b"l"), 1)]);
         builder.hush();
         builder.take(LogTime(77)).expect("messages were added")
+    }
+
+    fn key_counts() -> KeyCounts {
+        let expiring = Some(Expiring { keys: 2, due_sum: 3 << 64 | 5 });
+        let mut counts = KeyCounts { keys: 9, expiring, size: 70, ..KeyCounts::default() };
+        counts.others[3].keys = 4;
+        counts
     }
 
     fn kind() -> ClientKind {
@@ -563,10 +579,11 @@ mod tests {
         assert!(matches!(messages[1], PeerMessage::Refused(_, _, _, Refusal::Overloaded)));
         assert!(matches!(&messages[2], PeerMessage::Info(info)
             if info.resp == "127.0.0.1:7003" && info.resp_tls == "127.0.0.1:7403"
-                && info.readiness == Readiness::Stopping
+                && info.resp_cluster == "127.0.0.1:7163" && info.readiness == Readiness::Stopping
                 && (info.level, info.level_max) == (Level::FIRST, Level::NEWEST)));
         assert!(matches!(&messages[3], PeerMessage::News(news)
-            if news.epoch == Some(Epoch(0)) && news.life.boot == 1 && news.your_led == 7));
+            if news.epoch == Some(Epoch(0)) && news.life.boot == 1 && news.your_led == 7
+                && news.keys == Some(key_counts())));
         assert!(matches!(&messages[4], PeerMessage::Led(told) if *told == led()));
         assert!(matches!(&messages[5], PeerMessage::Ask(Passed { wait_ms: 500, what, .. })
             if matches!(what, PassedAsk::Write(bytes) if bytes == "proposal")));
@@ -593,7 +610,12 @@ mod tests {
         let info = NodeInfo { readiness: Readiness::Starting, ..NodeInfo::default() };
         builder.info(&info);
         let whole = builder.bytes.len();
-        let cases = [(2, Readiness::Starting), (4, Readiness::Starting), (5, Readiness::Ready)];
+        let cases = [
+            (4, Readiness::Starting),
+            (6, Readiness::Starting),
+            (8, Readiness::Starting),
+            (9, Readiness::Ready),
+        ];
         for (missing, readiness) in cases {
             let mut cut = FrameBuilder { bytes: builder.bytes[..whole - missing].to_vec() };
             let length = (whole - missing - HEADER_BYTES - 5) as u32;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kontiki_kv::Policy;
 use kontiki_net::ClientCertificates;
-use kontiki_node::{CrossSlot, Redirect};
+use kontiki_node::{CrossSlot, Redirect, RedisMode};
 use kontiki_types::Level;
 
 use super::value::{LogFormat, OrZero, Peer, Setting, Size, Value};
@@ -124,6 +124,13 @@ sections! {
         /// Where to listen for Redis clients that speak TLS, by `tls-certificate`. Such a client is told
         /// of the TLS ports of other nodes. Default: nowhere.
         tls_listen: Option<String> = None, "\"127.0.0.1:7401\"";
+        /// The cluster port: a second address for Redis clients, which the slot map names instead of `listen`.
+        /// Connections to it are cluster clients
+        /// ([redis-compatibility.md](redis-compatibility.md#standalone-or-cluster)). Not opened unless
+        /// `redis-mode` is `auto`, nor with `redirect = "always"`. Default: none; `kontiki up` sets one.
+        listen_cluster: Option<String> = None, "\"127.0.0.1:7161\"";
+        /// The cluster port for clients of `tls-listen`. Default: none.
+        tls_listen_cluster: Option<String> = None, "\"127.0.0.1:7461\"";
         /// Where to listen for other nodes and native clients. Default: the port of `listen` + 100, or of
         /// `tls-listen` + 100 where `listen` is off.
         listen_grpc: Option<String> = None, "\"127.0.0.1:7101\"";
@@ -195,8 +202,11 @@ sections! {
         output_bytes_max: Size = mib(128), "\"128MiB\"";
         /// Commands of one connection without an answer; beyond it no more are read.
         pipeline_max: usize = 1024, "1024";
+        /// The kind of Redis server that clients see: `standalone`, one Redis, and `CLUSTER` is refused; `cluster`,
+        /// a node of a Redis Cluster; `auto`, one Redis for plain clients and a cluster for cluster clients.
+        redis_mode: RedisMode = RedisMode::Auto, "\"auto\"";
         /// Who is told MOVED when another node leads a slot: `auto`, connections that have asked for the
-        /// map of slots; `always`, every client, as in Redis Cluster; `never`, nobody: the node
+        /// map of slots, or all under `redis-mode = "cluster"`; `always`, every client, as in Redis Cluster; `never`, nobody: the node
         /// passes commands on.
         redirect: Redirect = Redirect::Auto, "\"auto\"";
         /// Commands, transactions and scripts on keys of several slots, in a store of several groups: `allow`,

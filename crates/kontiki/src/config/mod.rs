@@ -22,6 +22,7 @@ pub(crate) use print::reference_markdown;
 pub(crate) use value::{LogFormat, Size, parse_size};
 
 use kontiki_net::Secret;
+use kontiki_node::{Redirect, RedisMode};
 
 use keys::{Key, keys};
 use value::Value;
@@ -157,6 +158,18 @@ impl Config {
         }
         if self.listen.as_deref() == Some(OFF) && self.tls_listen.is_none() {
             return refuse("listen", "is off: then tls-listen must say where clients are served");
+        }
+        if self.listen_cluster.is_some() && self.listen.as_deref() == Some(OFF) {
+            return refuse(
+                "listen-cluster",
+                "is plain text, but listen is off: use tls-listen-cluster",
+            );
+        }
+        if self.tls_listen_cluster.is_some() && self.tls_listen.is_none() {
+            return refuse("tls-listen-cluster", "needs tls-listen");
+        }
+        if self.redis_mode == RedisMode::Standalone && self.redirect == Redirect::Always {
+            return refuse("redirect", "cannot be \"always\" with redis-mode = \"standalone\"");
         }
         if self.bootstrap && self.join.is_some() {
             return refuse("bootstrap", "founds a cluster, join enters one: give one of them");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_kv::Policy;
 use kontiki_net::ClientCertificates;
-use kontiki_node::{CrossSlot, Redirect};
+use kontiki_node::{CrossSlot, Redirect, RedisMode};
 use kontiki_types::Level;
 
 /// What a source says of a setting.
@@ -366,6 +366,19 @@ impl Setting for Redirect {
     fn read(value: &Value) -> Result<Self, String> {
         let named = value.text().and_then(Self::named);
         named.ok_or_else(|| wrong("\"auto\", \"always\" or \"never\"", value))
+    }
+
+    fn shown(&self) -> Option<String> {
+        Some(quoted(self.name()))
+    }
+}
+
+impl Setting for RedisMode {
+    const PLACEHOLDER: Option<&'static str> = Some("MODE");
+
+    fn read(value: &Value) -> Result<Self, String> {
+        let named = value.text().and_then(Self::named);
+        named.ok_or_else(|| wrong("\"auto\", \"standalone\" or \"cluster\"", value))
     }
 
     fn shown(&self) -> Option<String> {

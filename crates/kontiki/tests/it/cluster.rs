@@ -44,6 +44,18 @@ impl Cluster {
         Self::by(Command::new(kontiki()), count, data, dir, groups)
     }
 
+    /// Starts `count` nodes like [`Cluster::up`], with settings from the environment.
+    pub(crate) fn with_settings(
+        count: usize,
+        dir: &Path,
+        groups: u32,
+        settings: &[(&str, &str)],
+    ) -> Self {
+        let mut program = Command::new(kontiki());
+        program.envs(settings.iter().copied());
+        Self::by(program, count, &dir.join("data"), dir, groups)
+    }
+
     /// As [`Cluster::up`], where no process may open more than so many files.
     pub(crate) fn with_files(files: usize, dir: &Path, groups: u32) -> Self {
         let mut program = Command::new("bash");
@@ -186,6 +198,18 @@ impl Client {
         let stream = TcpStream::connect(address).ok()?;
         stream.set_read_timeout(Some(LIMIT)).expect("a socket");
         Some(Self(BufReader::new(stream)))
+    }
+
+    /// Writes bytes without reading a reply.
+    pub(crate) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.get_mut().write_all(bytes)
+    }
+
+    /// Sets `count` keys that are spread over all slots.
+    pub(crate) fn fill(&mut self, count: usize, value: &str) {
+        let keys: Vec<String> = (0..count).map(|number| format!("key:{number}")).collect();
+        let pairs = keys.iter().flat_map(|key| [key, value]);
+        self.text(&["MSET"].into_iter().chain(pairs).collect::<Vec<_>>());
     }
 
     /// The reply: a string, the text of a number, or a line for each element; `Err` is an error reply.

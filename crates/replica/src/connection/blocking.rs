@@ -182,9 +182,10 @@ impl Connection {
             attempt.each_key(&mut |key| slots.push(Slot::of(key)));
         }
         let first = slots.first().copied().unwrap_or_default();
-        if slots.iter().any(|slot| *slot != first) {
-            self.manners.is_plain = true;
-        } else if !is_asking && let Some(elsewhere) = self.redirection(first, false, &atlas, host) {
+        if slots.iter().all(|slot| *slot == first)
+            && !is_asking
+            && let Some(elsewhere) = self.redirection(first, false, &atlas, host)
+        {
             return Step::Reply(elsewhere);
         }
         let spans = || blocking.attempts.iter().any(|attempt| attempt.slot().is_none());

@@ -99,7 +99,6 @@ impl Connection {
         match what {
             "lib-name" => {
                 self.description.library_name = value;
-                self.manners.seen_changes = 0;
             }
             "lib-ver" => self.description.library_version = value,
             _ => return error(&format!("ERR Unrecognized option '{what}'")),

@@ -16,9 +16,9 @@ impl Connection {
         let sub = local::lower(&args[1]);
         let me = host.node_id();
         let reply = match (sub.as_str(), &args[2..]) {
-            ("slots", []) => return self.map(Map::Slots, host),
-            ("shards", []) => return self.map(Map::Shards, host),
-            ("nodes", []) => return self.map(Map::Nodes, host),
+            ("slots", []) => return self.map(Map::Slots),
+            ("shards", []) => return self.map(Map::Shards),
+            ("nodes", []) => return self.map(Map::Nodes),
             ("info", []) => Reply::Verbatim(map::info(&host.atlas()).into()),
             // Each node stands for itself, whatever groups it has replicas of.
             ("myid" | "myshardid", []) => match host.atlas().nodes.get(&me) {
@@ -63,13 +63,13 @@ impl Connection {
     }
 
     /// A client that asks for the map routes by itself from then on.
-    fn map(&mut self, map: Map, host: &dyn Host) -> Step {
-        self.asks(host);
+    fn map(&mut self, map: Map) -> Step {
+        self.manners.has_asked = true;
         Step::Map(map)
     }
 
     pub(super) fn readonly(&mut self, host: &dyn Host) -> Reply {
-        self.asks(host);
+        self.manners.has_asked = true;
         self.set_readonly(true, host);
         Reply::Ok
     }
@@ -78,11 +78,6 @@ impl Connection {
         self.manners.is_readonly = is_readonly;
         self.description.is_readonly = is_readonly;
         host.describe(self.id, &self.description);
-    }
-
-    fn asks(&mut self, host: &dyn Host) {
-        self.manners.has_asked = true;
-        host.note_asked(self.id, &self.description.library_name);
     }
 }
 

@@ -9,6 +9,7 @@ use kontiki_kv::command::users::Users;
 use kontiki_types::{Instant, LogTime, NodeId};
 
 use super::account::{Call, SlowCall};
+use super::mode::RedisMode;
 use super::pause::Pause;
 use super::route::{CrossSlot, Redirect};
 use super::users::Refused;
@@ -49,14 +50,23 @@ pub trait Host {
     fn cross_slot(&self) -> CrossSlot {
         CrossSlot::Allow
     }
-    /// The client on this connection, of this library (empty: unknown), has asked for the map of
-    /// slots.
-    fn note_asked(&self, id: u64, library: &str);
-    /// Whether a client of this library asked any node for the map of slots, from the address of
-    /// this connection and before it was opened.
-    fn has_asked(&self, id: u64, library: &str) -> bool;
-    /// A number that changes when answers of [`Host::has_asked`] may.
-    fn asked_changes(&self) -> u64;
+    /// Returns the setting `redis-mode`.
+    fn redis_mode(&self) -> RedisMode {
+        RedisMode::Auto
+    }
+    /// Never called: no connection's behaviour affects another. Kept for existing implementations.
+    fn note_asked(&self, id: u64, library: &str) {
+        let _ = (id, library);
+    }
+    /// Never called, like [`Host::note_asked`].
+    fn has_asked(&self, id: u64, library: &str) -> bool {
+        let _ = (id, library);
+        false
+    }
+    /// Never called, like [`Host::note_asked`].
+    fn asked_changes(&self) -> u64 {
+        0
+    }
     /// The wall clock, since the Unix epoch. For TIME and replies only, never for state.
     fn wall_clock(&self) -> Duration;
     /// A number that differs from call to call, for RANDOMKEY.
@@ -96,6 +106,11 @@ pub trait Host {
     fn authenticate(&self, user: &[u8], password: &[u8]) -> Option<bool>;
     /// The text of `INFO` for these sections (lower case; empty: the default ones).
     fn info(&self, sections: &[String]) -> String;
+    /// Returns the text of `INFO` for a client that sees a standalone Redis, or a node of a Redis Cluster.
+    fn info_as(&self, mode: RedisMode, sections: &[String]) -> String {
+        let _ = mode;
+        self.info(sections)
+    }
     /// One line of `CLIENT LIST` per open connection; `ids` empty: all of them. `kind`: only those.
     fn client_list(&self, ids: &[u64], kind: Option<&str>) -> String;
     /// Shows this connection's changed attributes to the node, for CLIENT LIST.

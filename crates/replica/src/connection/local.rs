@@ -10,11 +10,14 @@ use super::encode::Protocol;
 use super::route::Manners;
 use super::subscriber::{Subscribed, Turn, pubsub};
 use super::users::asks_for_users;
-use super::{Connection, Held, Host, Step, error};
+use super::{Connection, Held, Host, Step, error, mode};
 use crate::subscriptions::Topic;
 
 impl Connection {
     pub(super) fn local(&mut self, name: &str, args: &[Bytes], host: &dyn Host) -> Step {
+        if let Some(refusal) = mode::refusal(name, host) {
+            return Step::Reply(refusal);
+        }
         // Whatever has subcommands has HELP.
         if let Some(sub) = args.get(1).filter(|sub| sub.eq_ignore_ascii_case(b"help"))
             && let Some(entry) = table::lookup(&args[0])
@@ -66,7 +69,7 @@ impl Connection {
             "config" => config(args, host),
             "info" => {
                 let sections: Vec<String> = args[1..].iter().map(|arg| lower(arg)).collect();
-                Reply::Verbatim(host.info(&sections).into())
+                Reply::Verbatim(host.info_as(self.reported_mode(host), &sections).into())
             }
             "latency" | "slowlog" => host.slow_events(args),
             "memory" => memory(&args[1]),
@@ -221,7 +224,7 @@ impl Connection {
             (bulk("version"), bulk(COMPATIBLE_WITH)),
             (bulk("proto"), Reply::Integer(i64::from(number(protocol)))),
             (bulk("id"), Reply::Integer(self.id.cast_signed())),
-            (bulk("mode"), bulk(if host.atlas().is_sharded() { "cluster" } else { "standalone" })),
+            (bulk("mode"), bulk(self.reported_mode(host).name())),
             (bulk("role"), bulk("master")),
             (bulk("modules"), Reply::Array(Vec::new())),
         ])

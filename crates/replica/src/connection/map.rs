@@ -36,11 +36,25 @@ pub enum Port {
 }
 
 impl Port {
-    fn of(self, info: &NodeInfo) -> &str {
+    /// Returns the node's ordinary address of this kind and that of its cluster port; either may be empty.
+    fn addresses(self, info: &NodeInfo) -> (&str, &str) {
         match self {
-            Self::Plain => &info.resp,
-            Self::Tls => &info.resp_tls,
+            Self::Plain => (&info.resp, &info.resp_cluster),
+            Self::Tls => (&info.resp_tls, &info.resp_cluster_tls),
         }
+    }
+
+    /// Returns the address that the slot map and `MOVED` name.
+    fn of(self, info: &NodeInfo) -> &str {
+        match self.addresses(info) {
+            (ordinary, "") => ordinary,
+            (_, cluster) => cluster,
+        }
+    }
+
+    /// Returns whether the node has a cluster port of this kind.
+    pub(super) fn has_cluster_port(self, info: &NodeInfo) -> bool {
+        !self.addresses(info).1.is_empty()
     }
 
     /// Whether the node has such a port.

@@ -3,13 +3,6 @@
 //! Any node serves any slot: what it does not lead it passes on. So a client that knows nothing of
 //! clusters is never redirected. A connection that has asked for the map of slots is told by MOVED when
 //! the map is out of date.
-//!
-//! # The other connections of a library for clusters
-//! Such a library asks for the map on one connection and opens others, on which it says the same as a plain
-//! client of that library. They are served like plain ones, but for commands on the whole key space: the
-//! library adds up the nodes' answers, so each node answers for its own part. Whether a connection is one of
-//! these is a guess: its library and address have asked for the map, and it has done nothing since that only
-//! a plain client does: to name keys of several slots.
 
 use std::collections::BTreeSet;
 
@@ -22,6 +15,7 @@ use kontiki_kv::command::{Parsed, Read, Spread, scripts};
 use kontiki_types::{GroupId, NodeId, SLOTS, Slot, key_in};
 
 use super::joint::Joint;
+use super::mode::RedisMode;
 use super::moment::Moment;
 use super::parts::Parts;
 use super::transaction::Watched;
@@ -87,12 +81,6 @@ impl CrossSlot {
 pub(super) struct Manners {
     /// It has asked for the map of slots, on this connection.
     pub(super) has_asked: bool,
-    /// A client of the same library and address has.
-    kind_has_asked: bool,
-    /// As of this number of the host's.
-    pub(super) seen_changes: u64,
-    /// It does what nobody does who has the map.
-    pub(super) is_plain: bool,
     /// READONLY: a replica will do for its reads.
     pub(super) is_readonly: bool,
     /// ASKING: the next command is served here.
@@ -101,33 +89,12 @@ pub(super) struct Manners {
     told: BTreeSet<Slot>,
 }
 
-impl Manners {
-    /// Another connection of this kind has asked for the map, and nothing speaks against this one being
-    /// its sister.
-    pub(super) fn is_of_cluster_library(&self) -> bool {
-        !self.has_asked && self.kind_has_asked && !self.is_plain
-    }
-}
-
 /// Slots that are remembered to have been told; of more, all are forgotten.
 const TOLD_MAX: usize = 1024;
 
 pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 
 impl Connection {
-    /// Learns whether others of this client's kind have asked for the map.
-    pub(super) fn learn_manners(&mut self, host: &dyn Host) {
-        let library = &self.description.library_name;
-        if self.manners.has_asked || self.manners.is_plain || library.is_empty() {
-            return;
-        }
-        let changes = host.asked_changes();
-        if self.manners.seen_changes != changes {
-            self.manners.seen_changes = changes;
-            self.manners.kind_has_asked = host.has_asked(self.id, library);
-        }
-    }
-
     /// What becomes of a data command.
     pub(super) fn route(&mut self, command: Parsed, host: &dyn Host) -> Step {
         let atlas = host.atlas();
@@ -178,7 +145,6 @@ impl Connection {
         if self.may_be_one(&command, &atlas, host) {
             let moment = Moment::of_command(&command, &atlas);
             let is_cut = matches!(command.spread(), Spread::BySlot { .. });
-            self.manners.is_plain |= is_cut || moment.is_some();
             if let Some(moment) = moment {
                 return Step::Hold(Held::Moment(Box::new(moment)));
             } else if is_cut {
@@ -190,13 +156,9 @@ impl Connection {
         let parts = match command.clone() {
             // Of no key, as OBJECT HELP.
             Parsed::Read(Read::Answer(reply)) => return Step::Reply(reply),
-            command => match Parts::by_slot(&command) {
-                Some(parts) => {
-                    self.manners.is_plain = true;
-                    Some(parts)
-                }
-                None => Parts::of_everything(&command, &atlas, only),
-            },
+            command => {
+                Parts::by_slot(&command).or_else(|| Parts::of_everything(&command, &atlas, only))
+            }
         };
         match parts.map(|parts| parts.in_database(database)) {
             Some(parts) => {
@@ -326,10 +288,11 @@ impl Connection {
         atlas: &Atlas,
         host: &dyn Host,
     ) -> Option<Reply> {
-        let is_told = match host.redirect() {
-            Redirect::Auto => self.manners.has_asked && atlas.is_sharded(),
-            Redirect::Always => true,
-            Redirect::Never => false,
+        let is_told = match (host.redis_mode(), host.redirect()) {
+            (RedisMode::Standalone, _) | (_, Redirect::Never) => false,
+            (_, Redirect::Always) => true,
+            (RedisMode::Cluster, Redirect::Auto) => atlas.is_sharded(),
+            (RedisMode::Auto, Redirect::Auto) => self.manners.has_asked && atlas.is_sharded(),
         };
         if !is_told {
             return None;
@@ -357,12 +320,6 @@ impl Connection {
         }
         let (address, port) = map::endpoint(node, self.port);
         Some(error(&format!("MOVED {slot} {address}:{port}")))
-    }
-
-    /// The node whose groups are the whole key space for this client; `None`: it sees everything.
-    pub(super) fn sees_only(&self, host: &dyn Host) -> Option<NodeId> {
-        let adds_up = self.manners.has_asked || self.manners.is_of_cluster_library();
-        (adds_up || host.redirect() == Redirect::Always).then(|| host.node_id())
     }
 
     /// Notes a group that this connection writes to, for WAIT.

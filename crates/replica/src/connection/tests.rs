@@ -35,8 +35,7 @@ struct Still {
     atlas: Arc<Atlas>,
     redirect: Redirect,
     cross_slot: CrossSlot,
-    /// Libraries that have asked for the map.
-    asked: RefCell<Vec<String>>,
+    redis_mode: RedisMode,
     subscriptions: RefCell<Subscriptions>,
     /// Published messages, and below what each connection hears.
     published: RefCell<Vec<Message>>,
@@ -64,14 +63,8 @@ impl Host for Still {
     fn cross_slot(&self) -> CrossSlot {
         self.cross_slot
     }
-    fn note_asked(&self, _id: u64, library: &str) {
-        self.asked.borrow_mut().push(library.to_owned());
-    }
-    fn asked_changes(&self) -> u64 {
-        self.asked.borrow().len() as u64
-    }
-    fn has_asked(&self, _id: u64, library: &str) -> bool {
-        self.asked.borrow().iter().any(|known| known == library)
+    fn redis_mode(&self) -> RedisMode {
+        self.redis_mode
     }
     fn wall_clock(&self) -> Duration {
         Duration::new(5, 7_000)

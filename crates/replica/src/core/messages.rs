@@ -93,7 +93,7 @@ impl Core {
     }
 
     /// The nodes that have no replica of a group, if this node leads it.
-    fn without_replica(&self, group: GroupId) -> Vec<NodeId> {
+    pub(super) fn without_replica(&self, group: GroupId) -> Vec<NodeId> {
         let Some(group) = self.groups.get(group).filter(|group| group.is_leader()) else {
             return Vec::new();
         };

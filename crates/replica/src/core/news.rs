@@ -202,6 +202,7 @@ impl Core {
             self.hear_events(news.events);
             self.hear_limit(news.limit);
         }
+        self.remote_keys.incoming.insert(from, news.keys);
         let peer = self.gossip.peers.entry(from).or_default();
         // Also if the node was started anew meanwhile.
         let space_before = peer.space;
@@ -367,6 +368,7 @@ impl Core {
             mail: Some(self.mail_sent(to)),
             events: self.event_setting(),
             limit: self.limit,
+            keys: self.remote_keys.outgoing.get(&to).copied(),
         };
         self.frames.to(to).news(&news);
     }

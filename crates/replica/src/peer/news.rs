@@ -5,7 +5,7 @@
 //! changes sends them again. So a lost message is made up for with the next news. While nothing changes, only the
 //! news are sent, however many groups there are.
 
-use kontiki_kv::{EventFlags, Limit, Policy};
+use kontiki_kv::{DatabaseKeys, EventFlags, Expiring, KeyCounts, Limit, Policy};
 use kontiki_raft::StorageSpace;
 use kontiki_shard::Configuration;
 use kontiki_types::{Epoch, GroupId, Incarnation, LogTime, NodeId, Term};
@@ -62,6 +62,8 @@ pub struct News {
     pub events: EventSetting,
     /// What the keys of the store may take.
     pub limit: LimitSetting,
+    /// The keys of the groups that the sender leads and the receiver does not replicate, if there are such groups.
+    pub keys: Option<KeyCounts>,
 }
 
 /// A group that the sender leads.
@@ -112,6 +114,8 @@ impl FrameBuilder {
                 out.extend_from_slice(&news.limit.version.to_be_bytes());
                 out.extend_from_slice(&news.limit.limit.bytes.to_be_bytes());
                 out.push(news.limit.limit.policy.number());
+                out.push(u8::from(news.keys.is_some()));
+                news.keys.iter().for_each(|keys| put_key_counts(keys, out));
             }
         });
     }
@@ -170,7 +174,25 @@ impl Frame {
                     limit: Limit { bytes: self.u64(end)?, policy: Policy::numbered(self.u8(end)?) },
                 },
             },
+            keys: match self.at < end && self.u8(end)? != 0 {
+                false => None,
+                true => Some(self.key_counts(end)?),
+            },
         }))
+    }
+
+    fn key_counts(&mut self, end: usize) -> Result<KeyCounts, FrameError> {
+        let mut counts =
+            KeyCounts { keys: self.u64(end)?, size: self.u64(end)?, ..KeyCounts::default() };
+        if self.u8(end)? != 0 {
+            let keys = self.u64(end)?;
+            let due_sum = u128::from(self.u64(end)?) << 64 | u128::from(self.u64(end)?);
+            counts.expiring = Some(Expiring { keys, due_sum });
+        }
+        for database in &mut counts.others {
+            *database = DatabaseKeys { keys: self.u64(end)?, expiring: self.u64(end)? };
+        }
+        Ok(counts)
     }
 
     fn space(&mut self, end: usize) -> Result<StorageSpace, FrameError> {
@@ -203,6 +225,20 @@ impl Frame {
 
     pub(super) fn life(&mut self, end: usize) -> Result<Life, FrameError> {
         Ok(Life { incarnation: Incarnation(self.u64(end)?), boot: self.u32(end)? })
+    }
+}
+
+fn put_key_counts(counts: &KeyCounts, out: &mut Vec<u8>) {
+    out.extend_from_slice(&counts.keys.to_be_bytes());
+    out.extend_from_slice(&counts.size.to_be_bytes());
+    out.push(u8::from(counts.expiring.is_some()));
+    if let Some(Expiring { keys, due_sum }) = counts.expiring {
+        out.extend_from_slice(&keys.to_be_bytes());
+        out.extend_from_slice(&due_sum.to_be_bytes());
+    }
+    for DatabaseKeys { keys, expiring } in counts.others {
+        out.extend_from_slice(&keys.to_be_bytes());
+        out.extend_from_slice(&expiring.to_be_bytes());
     }
 }
 

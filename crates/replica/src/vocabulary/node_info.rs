@@ -18,6 +18,10 @@ pub struct NodeInfo {
     pub resp: String,
     /// `host:port` for Redis clients that speak TLS; empty: nowhere.
     pub resp_tls: String,
+    /// `host:port` that the slot map names instead of `resp`; empty: none.
+    pub resp_cluster: String,
+    /// `host:port` that the slot map names instead of `resp_tls`; empty: none.
+    pub resp_cluster_tls: String,
     /// `host:port` for peers and native clients.
     pub grpc: String,
     /// `host:port` for metrics and health.
@@ -33,11 +37,15 @@ pub struct NodeInfo {
 
 impl NodeInfo {
     /// Takes over from what was known before what somebody in between may not have passed on.
-    pub(crate) fn keep_levels(&mut self, known: &Self) {
+    pub(crate) fn keep_omitted(&mut self, known: &Self) {
         if known.incarnation == self.incarnation {
             self.level = self.level.max(known.level);
             if known.boot == self.boot {
                 self.level_max = self.level_max.max(known.level_max);
+                if self.resp_cluster.is_empty() && self.resp_cluster_tls.is_empty() {
+                    self.resp_cluster.clone_from(&known.resp_cluster);
+                    self.resp_cluster_tls.clone_from(&known.resp_cluster_tls);
+                }
             }
         }
         self.level_max = self.level_max.max(self.level);
@@ -63,4 +71,20 @@ pub struct ClientKind {
     pub address: String,
     /// Its library, by CLIENT SETINFO LIB-NAME. Never empty.
     pub library: String,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cluster_ports_survive_a_relay_by_an_older_node_but_not_a_restart() {
+        let known = NodeInfo { resp_cluster: "a:7161".into(), ..NodeInfo::default() };
+        let mut relayed = NodeInfo::default();
+        relayed.keep_omitted(&known);
+        assert_eq!(relayed, known);
+        let mut restarted = NodeInfo { boot: 1, ..NodeInfo::default() };
+        restarted.keep_omitted(&known);
+        assert_eq!(restarted.resp_cluster, "");
+    }
 }

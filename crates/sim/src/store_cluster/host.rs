@@ -49,16 +49,6 @@ impl Host for SimHost<'_> {
         Redirect::Auto
     }
 
-    fn note_asked(&self, _id: u64, _library: &str) {}
-
-    fn has_asked(&self, _id: u64, _library: &str) -> bool {
-        false
-    }
-
-    fn asked_changes(&self) -> u64 {
-        0
-    }
-
     fn wall_clock(&self) -> Duration {
         Duration::from_millis(self.wall.0)
     }

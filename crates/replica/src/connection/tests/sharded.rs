@@ -11,6 +11,7 @@ use crate::atlas::GroupPlace;
 use crate::vocabulary::{NodeInfo, Readiness};
 
 mod joint;
+mod mode;
 mod moment;
 mod scripts;
 
@@ -207,75 +208,6 @@ fn asking_and_readonly_keep_a_command_here() {
     assert_eq!(client.output(), "$-1\r\n-MOVED 15495 10.0.0.3:7000\r\n");
     client.reply("READWRITE");
     assert_eq!(client.reply("GET a"), "-MOVED 15495 10.0.0.3:7000\r\n");
-}
-
-/// A node of which a client of library `one` has asked for the map, and another connection of that library.
-fn another_of_its_kind() -> Client {
-    let mut first = plain();
-    first.send("CLIENT SETINFO LIB-NAME one");
-    first.send("CLUSTER NODES");
-    assert_eq!(*first.host.asked.borrow(), ["one"]);
-    let mut second = Client::with(Still { asked: first.host.asked, ..host() });
-    second.send("CLIENT SETINFO LIB-NAME one");
-    second.output();
-    second
-}
-
-/// Plain clients and those of a cluster often share a library and, behind a router, an address.
-#[test]
-fn only_the_connection_that_asked_is_told_moved() {
-    let mut client = another_of_its_kind();
-    for (ticket, command) in ["GET a", "SET a 1", "SET c 1"].into_iter().enumerate() {
-        client.send(command);
-        assert_eq!(client.asks().len(), 1, "{command}");
-        client.answer(ticket as u64 + 1, Reply::Nil);
-        assert_eq!(client.output(), "$-1\r\n", "{command}");
-    }
-}
-
-#[test]
-fn other_connections_of_a_library_that_asked_see_the_nodes_part_until_they_prove_plain() {
-    let parts = |client: &mut Client| {
-        client.send("DBSIZE");
-        let asks = client.asks();
-        for (ticket, ..) in &asks {
-            client.answer(*ticket, part(Reply::Integer(1), ""));
-        }
-        client.output();
-        asks.len()
-    };
-    for (command, seen) in [
-        ("PING", 1),
-        // What a library with the map does as well, some of them with reads of replicas.
-        ("SET b 1", 1),
-        ("GET a", 1),
-        // Its map may be old, or newer than what this node knows.
-        ("SET a 1", 1),
-        ("MGET a b", 3),
-        ("DEL b c", 3),
-    ] {
-        let mut client = another_of_its_kind();
-        client.send(command);
-        while !client.requests.is_empty() {
-            for (ticket, ..) in client.asks() {
-                client.answer(ticket, Reply::Integer(1));
-            }
-        }
-        client.output();
-        assert_eq!(parts(&mut client), seen, "{command}");
-    }
-    assert_eq!(parts(&mut plain()), 3);
-}
-
-#[test]
-fn who_seems_to_have_the_map_without_having_asked() {
-    let seems = |client: &mut Client| client.connection.is_of_cluster_library(&client.host);
-    let mut other = another_of_its_kind();
-    assert!(seems(&mut other));
-    other.send("MGET a b");
-    assert!(!seems(&mut other), "it names keys of several slots");
-    assert!(!seems(&mut plain()));
-    assert!(!seems(&mut asked()), "it is told by MOVED");
 }
 
 #[test]
