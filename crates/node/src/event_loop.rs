@@ -546,10 +546,10 @@ impl EventLoop {
         let now = clock::now();
         let atlas = Some(self.core.atlas_version());
         if self.atlas_shown != atlas {
-            self.atlas_shown = atlas;
+            let is_first = std::mem::replace(&mut self.atlas_shown, atlas).is_none();
             let (atlas, before) = (self.core.atlas(), self.node.atlas());
             if let Some(configuration) = &atlas.configuration
-                && before.epoch() != atlas.epoch()
+                && (is_first || before.epoch() != atlas.epoch())
             {
                 self.peers.refuse(configuration.gone().iter().copied());
             }

@@ -67,6 +67,14 @@ impl Host for Shared {
         Arc::clone(&self.atlas.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    fn knows_topology(&self) -> bool {
+        self.has_topology.load(Ordering::Acquire)
+    }
+
+    fn request_timeout(&self) -> Duration {
+        self.settings.request_timeout
+    }
+
     fn node_id(&self) -> NodeId {
         self.id
     }

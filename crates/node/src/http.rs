@@ -73,6 +73,9 @@ async fn ready(State(node): State<Arc<Shared>>) -> impl IntoResponse {
         return (StatusCode::SERVICE_UNAVAILABLE, "the node is about to stop\n".to_owned());
     }
     match node.atlas().unserved() {
+        None if !node.knows_topology() => {
+            (StatusCode::SERVICE_UNAVAILABLE, "the slot map is not known yet\n".to_owned())
+        }
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
     }

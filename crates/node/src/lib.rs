@@ -79,6 +79,7 @@ mod states;
 mod statistics;
 mod storage_metrics;
 mod subscribers;
+mod topology;
 mod turns;
 mod users;
 pub mod verify;

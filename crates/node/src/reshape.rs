@@ -127,6 +127,7 @@ pub(crate) async fn tell(node: &Shared, to: GroupId, call: &Call) -> Result<Told
 }
 
 pub(crate) async fn overview(node: &Shared) -> Result<Overview, Status> {
+    node.await_topology().await.map_err(told)?;
     if !node.atlas().is_sharded() {
         return Err(not_sharded());
     }
@@ -296,6 +297,7 @@ async fn forget(node: &Shared, id: NodeId) -> Result<proto::ReshapeResponse, Sta
 
 /// Has a controller begin here, unless there is one, and waits until it says who has which slots.
 async fn enable_sharding(node: &Shared) -> Result<proto::ReshapeResponse, Status> {
+    node.await_topology().await.map_err(told)?;
     node.placing.enable_sharding();
     let deadline = tokio::time::Instant::now() + SHARDING_TIMEOUT;
     while !node.atlas().is_sharded() {

@@ -1,15 +1,16 @@
 //! What the tasks and threads of a node share, and the node as a connection sees it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_net::LiveSecurity;
-use kontiki_replica::{Atlas, Host, QueueBudget, RedisMode};
+use kontiki_replica::{Answer, Ask, Atlas, Caller, Failure, Host, QueueBudget, RedisMode, Target};
 use kontiki_storage::engine::EngineMeter;
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, NodeId};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use crate::clock;
 use crate::flow::Flow;
@@ -64,6 +65,9 @@ pub(crate) struct Shared {
     pub(crate) view: View,
     /// What connections route by; replaced as a whole when it changes.
     pub(crate) atlas: Mutex<Arc<Atlas>>,
+    /// Whether the routing table tells correctly if the store is sharded. Never reset.
+    pub(crate) has_topology: AtomicBool,
+    topology_learned: Notify,
     pub(crate) views: Arc<Views>,
     /// What the task hears that moves slots.
     pub(crate) moving: Moving,
@@ -146,6 +150,8 @@ impl Shared {
             engine,
             view: View::default(),
             atlas: Mutex::default(),
+            has_topology: AtomicBool::new(false),
+            topology_learned: Notify::new(),
             views: Arc::default(),
             moving: Moving::default(),
             placing: Waker::default(),
@@ -247,7 +253,7 @@ impl Shared {
 
     /// Shows connections a newer atlas.
     pub(crate) fn set_atlas(&self, atlas: Arc<Atlas>) {
-        let (epoch, unserved) = (atlas.epoch(), atlas.unserved());
+        let (epoch, unserved, is_sharded) = (atlas.epoch(), atlas.unserved(), atlas.is_sharded());
         let mut shown = self.atlas.lock().unwrap_or_else(PoisonError::into_inner);
         let before = std::mem::replace(&mut *shown, atlas);
         drop(shown);
@@ -257,7 +263,43 @@ impl Shared {
         if before.epoch() != epoch || unserved.is_some() && before.unserved() != unserved {
             self.miss_changes();
         }
+        if is_sharded {
+            self.learn_topology();
+        }
         self.placing.wake();
+    }
+
+    /// Records that the routing table can be trusted, and wakes the clients that wait for it.
+    pub(crate) fn learn_topology(&self) {
+        if !self.has_topology.swap(true, Ordering::AcqRel) {
+            self.topology_learned.notify_waiters();
+            self.registry.wake_all();
+        }
+    }
+
+    /// Waits until the node knows whether the store is sharded.
+    pub(crate) async fn topology_known(&self) {
+        let learned = self.topology_learned.notified();
+        if !self.knows_topology() {
+            learned.await;
+        }
+    }
+
+    /// Waits for the topology, and fails after `request-timeout`.
+    pub(crate) async fn await_topology(&self) -> Result<(), Failure> {
+        if self.knows_topology() {
+            return Ok(());
+        }
+        let known = tokio::time::timeout(self.request_timeout(), self.topology_known());
+        known.await.map_err(|_| Failure::Unavailable)
+    }
+
+    /// Executes a linearizable read for the node itself. Returns `None` if the node is shutting down.
+    pub(crate) async fn read(&self, to: Target, read: Read) -> Option<Answer> {
+        let (sender, receiver) = oneshot::channel();
+        let caller = Caller { connection: 0, ticket: self.registry.call(sender) };
+        self.events.send(Input::Ask { to, caller, ask: Ask::Read(read) });
+        receiver.await.ok()
     }
 
     /// The session of the connection with this number: never given out before

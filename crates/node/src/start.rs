@@ -58,6 +58,7 @@ use crate::signals::News;
 use crate::space;
 use crate::starting::{Replicas as Begun, StartClock};
 use crate::states::open_engine;
+use crate::topology;
 
 /// Runs a node until `stop` is ready or it cannot go on.
 ///
@@ -302,6 +303,8 @@ impl Node {
             let group = one.group;
             core.open(one).map_err(|source| StartError::Replica { group, source })?;
         }
+        // Clients may connect before the first turn of the event loop.
+        node.set_atlas(Arc::new(core.atlas()));
         let event_loop = EventLoop::new(
             core,
             inputs,
@@ -344,6 +347,7 @@ impl Node {
             (cluster_tls, Port::Tls, true),
         ];
         let redis_ports = redis_ports.map(serve_redis);
+        tokio::spawn(topology::discover(Arc::clone(&node), stop_receiver.clone()));
         tokio::spawn(certificates::watch(
             settings.live(),
             certificates::called(&settings, &node.addresses),

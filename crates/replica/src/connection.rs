@@ -34,6 +34,7 @@ mod script;
 mod size;
 mod stamped;
 mod subscriber;
+mod topology;
 mod tracking;
 mod transaction;
 mod users;
@@ -45,7 +46,7 @@ use kontiki_kv::command::scripts;
 use kontiki_kv::command::{self as commands, Parsed, Read, Write, parse_in, unknown, wrong_arity};
 use kontiki_kv::table::{self, Entry, Flag};
 use kontiki_kv::{FormLimits, KEY_BYTES_MAX, Proposal, Reply, WriteRequest};
-use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
 
 pub use account::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, SlowCall};
 pub use budget::QueueBudget;
@@ -193,6 +194,8 @@ pub struct Connection {
     held: Option<(Held, bool)>,
     /// The command that waits for the end of a pause.
     paused: Option<Paused>,
+    /// When commands stop waiting for the node to learn the topology.
+    topology_deadline: Option<Instant>,
     protocol: Protocol,
     /// What SELECT has chosen.
     database: u8,
@@ -245,6 +248,7 @@ impl Connection {
             next_ticket: 0,
             held: None,
             paused: None,
+            topology_deadline: None,
             protocol: Protocol::Resp2,
             database: 0,
             database_before: None,
@@ -447,7 +451,7 @@ impl Connection {
             State::Writing(reach, seq) => {
                 self.traffic.write_ends(reach);
                 self.sequence.answered(seq);
-                State::Ready(reply_of(answer))
+                State::Ready(script::without_retry(reply_of(answer)))
             }
             State::Script(script) => {
                 self.traffic.write_ends(script.reach);
@@ -512,6 +516,9 @@ impl Connection {
         }
         if let Some(refusal) = self.lacks_rights(entry, args, host) {
             return self.reject(refusal);
+        }
+        if let Some(failure) = self.topology_timeout(entry, host) {
+            return Step::Reply(failure);
         }
         if self.transaction.is_some() {
             if entry.is(Flag::NoMulti) {

@@ -42,6 +42,15 @@ pub trait Host {
     fn log_time(&self) -> LogTime;
     /// What the node knows of its cluster.
     fn atlas(&self) -> Arc<Atlas>;
+    /// Returns whether the node knows if the store is sharded. Once true, it stays true; connections that wait for
+    /// it go on at their next [`Connection::tick`](super::Connection::tick).
+    fn knows_topology(&self) -> bool {
+        true
+    }
+    /// Returns how long a command may wait for that.
+    fn request_timeout(&self) -> Duration {
+        Duration::ZERO
+    }
     /// The node itself.
     fn node_id(&self) -> NodeId;
     /// Who is told MOVED.

@@ -3,6 +3,8 @@
 //! As in Redis, a command waits before anything is done about it, and later commands of its connection wait
 //! behind it. A command that is refused anyway does not wait. A client that waited for keys before the pause goes
 //! on waiting, and takes no element until the pause is over.
+//!
+//! Commands wait for the [topology](super::topology) in the same way.
 
 use bytes::Bytes;
 use kontiki_kv::command::{Parsed, Write, no_writes};
@@ -57,19 +59,24 @@ impl Connection {
     }
 
     /// The paused command; `None` if the command need not wait.
-    pub(super) fn pause_for(&self, args: &[Bytes], host: &dyn Host) -> Option<Paused> {
-        let pause = host.pause()?;
+    pub(super) fn pause_for(&mut self, args: &[Bytes], host: &dyn Host) -> Option<Paused> {
+        let pause = host.pause();
+        if pause.is_none() && host.knows_topology() {
+            return None;
+        }
         let entry = table::resolve(args).ok()?;
-        let is_refused = !self.authenticated && !entry.is(Flag::NoAuth)
-            || self.refused_while_listening(entry).is_some();
+        if !self.authenticated && !entry.is(Flag::NoAuth)
+            || self.refused_while_listening(entry).is_some()
+        {
+            return None;
+        }
         let exec_writes = || self.transaction.as_ref().is_some_and(|one| one.may_write);
-        let waits =
-            !pause.only_writes || may_write(entry, args) || entry.name == "exec" && exec_writes();
-        (!is_refused && waits).then(|| Paused {
-            args: args.to_vec(),
-            until: pause.until,
-            question: None,
-        })
+        let waits = |pause: &Pause| {
+            !pause.only_writes || may_write(entry, args) || entry.name == "exec" && exec_writes()
+        };
+        let until = pause.filter(waits).map(|pause| pause.until);
+        let until = until.or_else(|| self.topology_deadline(entry, host))?;
+        Some(Paused { args: args.to_vec(), until, question: None })
     }
 
     /// Has a command wait. If it calls a script by its name, asks whether that writes.
@@ -82,6 +89,7 @@ impl Connection {
         let is_named = |entry: &Entry| ["evalsha", "fcall"].contains(&entry.name);
         let only_writes = host.pause().is_some_and(|pause| pause.only_writes);
         if only_writes
+            && host.knows_topology()
             && self.transaction.is_none()
             && table::resolve(&paused.args).is_ok_and(is_named)
             && let Ok(Parsed::Write(call)) = parse_bounded(self.database, &paused.args, host)

@@ -9,7 +9,7 @@ use kontiki_types::Seq;
 use super::joint::Joint;
 use super::order::Reach;
 use super::{Connection, Host, State, error};
-use crate::vocabulary::{Request, Target};
+use crate::vocabulary::{Failure, Request, Target};
 
 /// A script that was submitted.
 #[derive(Debug)]
@@ -47,5 +47,15 @@ impl Connection {
             Some(lacked) if lacked.keys.is_empty() => State::Ready(error(scripts::NO_SCRIPT)),
             Some(_) => State::Ready(error(scripts::CROSS_SLOT)),
         }
+    }
+}
+
+/// Returns the client's reply to a write that is not run again. A script gets here with missing keys if the store
+/// was sharded while it was under way. It had no effect.
+pub(super) fn without_retry(reply: Reply) -> Reply {
+    match Lacked::read(&reply) {
+        None => reply,
+        Some(lacked) if lacked.keys.is_empty() => error(scripts::NO_SCRIPT),
+        Some(_) => error(Failure::NotHere.line()),
     }
 }

@@ -36,6 +36,8 @@ struct Still {
     redirect: Redirect,
     cross_slot: CrossSlot,
     redis_mode: RedisMode,
+    lacks_topology: bool,
+    now: Instant,
     subscriptions: RefCell<Subscriptions>,
     /// Published messages, and below what each connection hears.
     published: RefCell<Vec<Message>>,
@@ -62,6 +64,15 @@ impl Host for Still {
     }
     fn cross_slot(&self) -> CrossSlot {
         self.cross_slot
+    }
+    fn knows_topology(&self) -> bool {
+        !self.lacks_topology
+    }
+    fn request_timeout(&self) -> Duration {
+        Duration::from_secs(5)
+    }
+    fn now(&self) -> Instant {
+        self.now
     }
     fn redis_mode(&self) -> RedisMode {
         self.redis_mode

@@ -14,6 +14,7 @@ mod joint;
 mod mode;
 mod moment;
 mod scripts;
+mod topology;
 
 /// Slots of `b`, `c`, `a`: in groups 1, 2, 3.
 const B: u16 = 3300;

@@ -1,0 +1,65 @@
+//! What clients notice when a node restarts.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use crate::cluster::{Client, Cluster, folder, until};
+use crate::form::kontiki;
+
+/// A node that the test has started itself; killed on drop.
+struct Restarted(Child);
+
+impl Restarted {
+    /// Starts a node of the cluster again. It waits for its ports, if its predecessor still has them.
+    fn start(cluster: &Cluster, dir: &Path, place: usize) -> Self {
+        let (node, id) = (&cluster.nodes[place], place + 1);
+        let mut command = Command::new(kontiki());
+        command.args(["node", "--id", &id.to_string(), "--listen", &node.resp]);
+        command.args(["--listen-grpc", &node.grpc, "--listen-http", &node.http]);
+        command.arg("--dir").arg(dir.join(format!("data/node-{id}")));
+        Self(command.stdout(Stdio::null()).spawn().expect("it starts"))
+    }
+}
+
+impl Drop for Restarted {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Sends a signal to a node, and waits until it has closed its HTTP port.
+fn stop(cluster: &Cluster, place: usize, signal: &str) {
+    let node = &cluster.nodes[place];
+    assert!(Command::new("kill").args([signal, &node.pid]).status().expect("kill").success());
+    until("the node's end", || Client::try_new(&node.http).is_none().then_some(()));
+}
+
+/// Connects as soon as the node's port is open.
+fn connect(cluster: &Cluster, place: usize) -> Client {
+    until("the node's port", || Client::try_new(&cluster.nodes[place].resp))
+}
+
+#[test]
+fn the_first_commands_after_a_start_concern_the_whole_store() {
+    let (_root, dir) = folder();
+    // Node 5 has no replica, and the store is sharded while it is down: nothing on its disk says so.
+    let cluster = Cluster::of_nodes(5, &dir.join("data"), &dir, 1);
+    stop(&cluster, 4, "-KILL");
+    cluster.cluster(0, &["enable-sharding"]);
+    cluster.cluster(0, &["join", "--group", "2", "--nodes", "1,2,3"]);
+    cluster.cluster(0, &["move", "--slots", "0-8191", "--to", "2"]);
+    cluster.client(0).fill(30, "v");
+    let script = "return redis.call('GET', KEYS[2])";
+    let cases: [(&[&str], &str); 3] =
+        [(&["DBSIZE"], "30"), (&["EVAL", script, "2", "a", "key:0"], "v"), (&["FLUSHALL"], "OK")];
+    for (command, expected) in cases {
+        let _node = Restarted::start(&cluster, &dir, 4);
+        let reply = until("a reply", || match connect(&cluster, 4).run(command) {
+            Err(error) if error.starts_with("CLUSTERDOWN") => None,
+            reply => Some(reply),
+        });
+        assert_eq!(reply, Ok(Some(expected.to_owned())), "{command:?}");
+    }
+    assert_eq!(cluster.client(0).text(&["DBSIZE"]), "0");
+}

@@ -1,0 +1,46 @@
+//! Topology discovery: finds out after a start whether the store is sharded.
+//!
+//! A node that has a slot configuration knows. One without it may have joined, or may have been down when sharding was
+//! enabled. Its peers may be in the same position, so their gossip proves nothing. Instead the node asks the first
+//! group, by a linearizable read, whether it serves every slot. Until then clients wait.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_kv::Reply;
+use kontiki_kv::command::Read;
+use kontiki_replica::{Answer, FIRST_GROUP, Target};
+use kontiki_types::Slot;
+use tokio::sync::watch;
+
+use crate::shared::Shared;
+
+/// The pause between two attempts that failed.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Queries the first group until the topology is known or the node stops.
+pub(crate) async fn discover(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
+    let probe = async {
+        while !first_group_serves_all(&node).await {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+        node.learn_topology();
+    };
+    tokio::select! {
+        biased;
+        // A configuration has arrived.
+        () = node.topology_known() => {}
+        _ = stop.changed() => {}
+        () = probe => {}
+    }
+}
+
+async fn first_group_serves_all(node: &Shared) -> bool {
+    let count = Read::CountSlots { slots: vec![(Slot::default(), Slot::LAST)] };
+    let Some(Answer::Reply(Reply::Array(reply))) =
+        node.read(Target::Group(FIRST_GROUP), count).await
+    else {
+        return false;
+    };
+    matches!(&reply[..], [_, Reply::Array(unserved)] if unserved.is_empty())
+}

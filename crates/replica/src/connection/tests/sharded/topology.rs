@@ -1,0 +1,55 @@
+//! A node that does not know yet whether the store is sharded.
+
+use kontiki_kv::command::scripts::Lacked;
+
+use super::*;
+
+fn just_started() -> Client {
+    Client::with(Still { lacks_topology: true, ..Still::default() })
+}
+
+fn tick(client: &mut Client) {
+    client.connection.tick(&client.host, &mut client.requests);
+}
+
+#[test]
+fn flushall_waits_and_then_reaches_every_group() {
+    let mut client = just_started();
+    assert_eq!(client.reply("PING"), "+PONG\r\n");
+    assert_eq!(client.reply("FLUSHALL"), "");
+    tick(&mut client);
+    assert!(client.asks().is_empty());
+    client.host = host();
+    tick(&mut client);
+    assert_eq!(client.asks().len(), 3);
+}
+
+#[test]
+fn every_routed_command_waits() {
+    for command in ["GET a", "WATCH a b", "BLPOP a 0", "SCRIPT FLUSH", "SCAN 0", "CLUSTER SLOTS"] {
+        let mut client = just_started();
+        assert_eq!(client.reply(command), "", "{command}");
+        assert!(client.connection.is_paused(), "{command}");
+    }
+}
+
+#[test]
+fn a_transaction_fails_as_a_whole_when_the_wait_times_out() {
+    let mut client = just_started();
+    client.reply("MULTI");
+    assert_eq!(client.reply("SET a 1"), "+QUEUED\r\n");
+    assert_eq!(client.reply("EXEC"), "");
+    client.host.now = client.connection.deadline().expect("it waits");
+    tick(&mut client);
+    assert!(client.output().starts_with("-CLUSTERDOWN "));
+    assert!(!client.connection.is_in_transaction() && client.asks().is_empty());
+}
+
+#[test]
+fn a_script_that_is_overtaken_by_sharding_may_be_retried() {
+    let mut client = Client::with(Still::default());
+    client.send("EVAL return 2 a b");
+    let (ticket, ..) = client.one_ask();
+    client.answer(ticket, Lacked { keys: ["b".into()].into(), ..Lacked::default() }.reply());
+    assert!(client.output().starts_with("-TRYAGAIN "));
+}
