@@ -144,3 +144,40 @@ fn a_rebalance_has_busy_groups_led_by_different_nodes() {
         (now[0] != now[1]).then_some(())
     });
 }
+
+#[test]
+fn commands_on_the_whole_keyspace_are_complete_while_slots_move() {
+    const KEYS: usize = 40;
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    let mut client = cluster.client(0);
+    let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
+    let mget: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    thread::scope(|scope| {
+        // Most slots of group 1, so that the key by which SWAPDB locks it moves as well.
+        let mover = scope.spawn(|| {
+            for to in ["2", "1", "3", "1"] {
+                cluster.cluster(1, &["move", "--slots", "1-5460", "--to", to]);
+            }
+        });
+        for flush in ["FLUSHALL", "FLUSHDB"].into_iter().cycle() {
+            client.fill(KEYS, "v");
+            for is_swapped in [true, false].repeat(4) {
+                // TRYAGAIN means that nothing was swapped.
+                until("a swap", || match client.run(&["SWAPDB", "0", "1"]) {
+                    Err(error) if error.starts_with("TRYAGAIN") => None,
+                    reply => Some(reply.expect("no other error")),
+                });
+                let expected = if is_swapped { 0 } else { KEYS };
+                assert_eq!(client.text(&mget).matches('v').count(), expected);
+                assert_eq!(client.text(&["DBSIZE"]), expected.to_string());
+                assert_eq!(client.text(&["KEYS", "*"]).lines().count(), expected);
+            }
+            client.text(&[flush]);
+            assert_eq!(client.text(&mget).matches('v').count(), 0, "{flush}");
+            if mover.is_finished() {
+                break;
+            }
+        }
+    });
+}

@@ -289,3 +289,10 @@ fn the_failure_of_a_stamped_transaction_is_told_as_one() {
     write.answer(request.ticket, failed, &host, &mut Vec::new());
     assert!(matches!(write.result(), Some(Answer::Failed(Failure::Overloaded))));
 }
+
+#[test]
+fn swapdb_locks_a_group_and_not_the_current_owner_of_a_slot() {
+    let mut client = plain();
+    client.send("SWAPDB 0 1");
+    assert_eq!(client.one_ask().1, Target::Group(GroupId(1)));
+}
