@@ -30,6 +30,7 @@ use crate::shared::Shared;
 use crate::signals::News;
 use crate::stages::{Underway, seconds};
 use crate::starting::Starting;
+use crate::word::Word;
 use throttle::Throttle;
 
 /// How often a turn looks for more to come before it begins.
@@ -74,6 +75,9 @@ pub(crate) struct EventLoop {
     /// See [`Effect::Full`].
     is_store_full: bool,
     outgrown_at: kontiki_types::Instant,
+    /// Messages of clients that the core has got, and when its counts of them are saved next.
+    numbered_publishes: u64,
+    save_counts_at: kontiki_types::Instant,
     /// Version of the atlas that connections see.
     atlas_shown: Option<u64>,
     /// Who waits until nothing is led here any more.
@@ -119,6 +123,8 @@ impl EventLoop {
             next_change: 0,
             is_store_full: false,
             outgrown_at: kontiki_types::Instant(0),
+            numbered_publishes: 0,
+            save_counts_at: kontiki_types::Instant(0),
             atlas_shown: None,
             retiring: None,
             governor: None,
@@ -228,7 +234,10 @@ impl EventLoop {
                     core.request(to, Caller { connection, ticket }, ask);
                 }
             }
-            Input::Publish(message) => core.publish(&message),
+            Input::Publish(message) => {
+                self.numbered_publishes += u64::from(Word::of(&message).is_none());
+                core.publish(&message);
+            }
             Input::Events(flags) => core.set_events(flags),
             Input::Limit(limit) => core.set_limit(limit),
             Input::Ask { to, caller, ask } => {
@@ -315,7 +324,10 @@ impl EventLoop {
                 core.retire();
                 self.retiring = Some(done);
             }
-            Input::Stop => return Some(Ended::Stopped),
+            Input::Stop => {
+                self.node.publish_counts.save_final(self.numbered_publishes, core.messages_sent());
+                return Some(Ended::Stopped);
+            }
         }
         None
     }
@@ -444,7 +456,10 @@ impl EventLoop {
                 Effect::Info(peer) => self.peer_moved(&peer),
                 Effect::Publish(message) => self.node.hear_other(&message),
                 Effect::Said(message) => drop(self.node.publish(message)),
-                Effect::Missed => self.node.close_subscribers(),
+                Effect::Missed => {
+                    self.node.close_subscribers();
+                    self.node.users_are_stale.notify_one();
+                }
                 Effect::Events(flags) => self.node.messages.set_events(flags),
                 Effect::Limit(limit) => {
                     self.node.set_limit(limit);
@@ -536,6 +551,8 @@ impl EventLoop {
 
     fn peer_moved(&mut self, peer: &NodeInfo) {
         info!(node = %peer.id, grpc = peer.grpc, boot = peer.boot, "peer");
+        // It may have crashed between changing a user and broadcasting the change.
+        self.node.users_are_stale.notify_one();
         self.peers.set_peer(peer.id, peer.incarnation, &peer.grpc);
         self.apply.give(vec![Work::RememberPeer(peer.clone())], &mut Vec::new());
     }
@@ -572,6 +589,10 @@ impl EventLoop {
             && let Some(done) = self.retiring.take()
         {
             let _ = done.send(());
+        }
+        if self.save_counts_at <= now {
+            self.save_counts_at = now + TURN_MAX;
+            self.node.publish_counts.save(self.numbered_publishes, self.core.messages_sent());
         }
         if self.outgrown_at <= now {
             self.outgrown_at = now + Duration::from_secs(1);

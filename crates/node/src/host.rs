@@ -247,6 +247,7 @@ impl Host for Shared {
         if Word::of(&message).is_some() {
             return 0;
         }
+        self.publish_counts.count_publish();
         let receivers = self.hear(&message);
         self.events.send(Input::Publish(message));
         receivers

@@ -9,8 +9,8 @@ use kontiki_net::PeerEvent;
 use kontiki_raft::SnapshotMeta;
 use kontiki_replica::steward::Beginning;
 use kontiki_replica::{
-    Ask, Caller, ChangeFailure, ChangeKind, FIRST_GROUP, Found, GroupStatus, Look,
-    Message, NodeInfo, Question, Rehearsal, Request, ScriptTrace, Target,
+    Ask, Caller, ChangeFailure, ChangeKind, FIRST_GROUP, Found, GroupStatus, Look, Message,
+    NodeInfo, Question, Rehearsal, Request, ScriptTrace, Target,
 };
 use kontiki_shard::SlotSet;
 use kontiki_shard::balance::Loads;

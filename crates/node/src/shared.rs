@@ -22,6 +22,7 @@ use crate::messages::Messages;
 use crate::metrics::Metrics;
 use crate::monitors::Monitors;
 use crate::pauses::Pauses;
+use crate::publish_counts::PublishCounts;
 use crate::registry::Registry;
 use crate::settings::LiveSettings;
 use crate::signals::{Moving, News, Waker};
@@ -52,6 +53,9 @@ pub(crate) struct Shared {
     /// Who sees the commands of others.
     pub(crate) monitors: Monitors,
     pub(crate) users: KnownUsers,
+    /// Signalled when a change of the users may have been missed.
+    pub(crate) users_are_stale: Notify,
+    pub(crate) publish_counts: PublishCounts,
     /// What all connections may have under way and unread.
     pub(crate) flow: Arc<Flow>,
     pub(crate) events: InboxSender<Input>,
@@ -134,6 +138,8 @@ impl Shared {
             pauses: Pauses::default(),
             monitors: Monitors::default(),
             users: KnownUsers::default(),
+            users_are_stale: Notify::new(),
+            publish_counts: PublishCounts::default(),
             flow: Arc::new(Flow::new(
                 settings.writes_bytes_max,
                 settings.output_bytes_max,

@@ -59,6 +59,7 @@ use crate::space;
 use crate::starting::{Replicas as Begun, StartClock};
 use crate::states::open_engine;
 use crate::topology;
+use crate::users_refresh;
 
 /// Runs a node until `stop` is ready or it cannot go on.
 ///
@@ -294,6 +295,7 @@ impl Node {
         let mut core = Core::new(me, group, known.into_values(), tombstones);
         core.set_time(clock::now(), clock::wall_time());
         core.begin_with_limit(settings.limit);
+        core.set_messages_before_restart(node.publish_counts.open(&settings.dir, boot));
         if let Some(configuration) = configuration {
             core.set_configuration(configuration);
         }
@@ -348,6 +350,7 @@ impl Node {
         ];
         let redis_ports = redis_ports.map(serve_redis);
         tokio::spawn(topology::discover(Arc::clone(&node), stop_receiver.clone()));
+        tokio::spawn(users_refresh::run(Arc::clone(&node), stop_receiver.clone()));
         tokio::spawn(certificates::watch(
             settings.live(),
             certificates::called(&settings, &node.addresses),
@@ -461,6 +464,9 @@ const RETIRE_MAX: Duration = Duration::from_secs(2);
 /// How long clients may take for what they have asked, and to close idle connections.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
 
+/// How long the last pub/sub messages get to leave: the peer transport drops what is queued when it shuts down.
+const PUBLISH_DRAIN: Duration = Duration::from_millis(100);
+
 /// How long the gRPC server may take to end once everything is answered.
 const GRPC_END_MAX: Duration = Duration::from_millis(100);
 
@@ -477,6 +483,9 @@ async fn leave(node: &Shared, stop: &watch::Sender<bool>) {
     node.registry.close_idle();
     if timeout(CLOSE_MAX, node.registry.all_ended()).await.is_err() {
         info!("connections are closed that were not idle");
+    }
+    if node.publish_counts.has_published() {
+        tokio::time::sleep(PUBLISH_DRAIN).await;
     }
 }
 

@@ -48,8 +48,7 @@ impl Shared {
         }
     }
 
-    /// Closes the connections of all subscribers, and of all users besides `default`: they may have missed
-    /// something.
+    /// Closes the connections of all subscribers: they may have missed something.
     pub(crate) fn close_subscribers(&self) {
         let subscribers: Vec<u64> = self.messages.lock().subscribers().collect();
         if !subscribers.is_empty() {
@@ -59,7 +58,5 @@ impl Shared {
             );
             self.registry.kill_these(&subscribers);
         }
-        // Their rights may have changed.
-        self.registry.kill_users(|_, _| true);
     }
 }

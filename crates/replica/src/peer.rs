@@ -508,6 +508,7 @@ mod tests {
             your_led: 7,
             space: StorageSpace::Reserved,
             mail: Some(12),
+            mail_before_restart: Some(3),
             events: EventSetting::default(),
             limit: LimitSetting::default(),
             keys: Some(key_counts()),
@@ -583,7 +584,7 @@ mod tests {
                 && (info.level, info.level_max) == (Level::FIRST, Level::NEWEST)));
         assert!(matches!(&messages[3], PeerMessage::News(news)
             if news.epoch == Some(Epoch(0)) && news.life.boot == 1 && news.your_led == 7
-                && news.keys == Some(key_counts())));
+                && news.keys == Some(key_counts()) && news.mail_before_restart == Some(3)));
         assert!(matches!(&messages[4], PeerMessage::Led(told) if *told == led()));
         assert!(matches!(&messages[5], PeerMessage::Ask(Passed { wait_ms: 500, what, .. })
             if matches!(what, PassedAsk::Write(bytes) if bytes == "proposal")));

@@ -63,3 +63,31 @@ fn the_first_commands_after_a_start_concern_the_whole_store() {
     }
     assert_eq!(cluster.client(0).text(&["DBSIZE"]), "0");
 }
+
+#[test]
+fn subscribers_and_users_stay_connected_when_another_node_restarts() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    cluster.client(0).text(&["ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all"]);
+    let (mut user, mut subscriber) = (cluster.client(0), cluster.client(0));
+    user.text(&["AUTH", "app", "pw"]);
+    subscriber.text(&["SUBSCRIBE", "channel"]);
+    let mut passes = |from: usize, message: &str| {
+        connect(&cluster, from).text(&["PUBLISH", "channel", message]);
+        assert_eq!(subscriber.next_line(), format!("message\nchannel\n{message}"));
+        assert_eq!(user.text(&["ACL", "WHOAMI"]), "app");
+    };
+    passes(2, "before");
+    stop(&cluster, 2, "-TERM");
+    let _third = Restarted::start(&cluster, &dir, 2);
+    passes(2, "after a shutdown");
+    // Only on Linux can a node tell that its unsynced counts have survived.
+    if cfg!(target_os = "linux") {
+        let counts = dir.join("data/node-2/publish-counts");
+        passes(1, "before");
+        until("a checkpoint", || std::fs::read(&counts).ok()?.starts_with(b"clean").then_some(()));
+        stop(&cluster, 1, "-KILL");
+        let _second = Restarted::start(&cluster, &dir, 1);
+        passes(1, "after a crash");
+    }
+}

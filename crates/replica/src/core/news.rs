@@ -198,7 +198,7 @@ impl Core {
     /// missing here.
     pub(super) fn hear_news(&mut self, from: NodeId, news: News) {
         if let Some(sent) = news.mail {
-            self.hear_mail_count(from, news.life, sent);
+            self.hear_mail_count(from, news.life, sent, news.mail_before_restart);
             self.hear_events(news.events);
             self.hear_limit(news.limit);
         }
@@ -355,7 +355,7 @@ impl Core {
         }
     }
 
-    fn tell_news(&mut self, to: NodeId) {
+    pub(super) fn tell_news(&mut self, to: NodeId) {
         let peer = self.gossip.peers.get(&to);
         let news = News {
             life: self.life(),
@@ -366,6 +366,7 @@ impl Core {
             your_led: peer.map_or(0, |peer| peer.led),
             space: self.space,
             mail: Some(self.mail_sent(to)),
+            mail_before_restart: self.mail_sent_before_restart(to),
             events: self.event_setting(),
             limit: self.limit,
             keys: self.remote_keys.outgoing.get(&to).copied(),

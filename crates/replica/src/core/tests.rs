@@ -226,6 +226,8 @@ fn a_node_that_comes_back_with_space_is_believed() {
                 mail: None,
                 events: EventSetting::default(),
                 limit: LimitSetting::default(),
+                keys: None,
+                mail_before_restart: None,
             },
         );
         assert_eq!(core.groups.get_mut(GROUP).unwrap().raft().storage_space(), space);

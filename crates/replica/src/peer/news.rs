@@ -58,6 +58,8 @@ pub struct News {
     pub space: StorageSpace,
     /// How many messages of clients it has had for the receiver. `None`: its build knows none.
     pub mail: Option<u64>,
+    /// The final value of `mail` in its previous boot, if it knows.
+    pub mail_before_restart: Option<u64>,
     /// Which events of keys clients hear of.
     pub events: EventSetting,
     /// What the keys of the store may take.
@@ -116,6 +118,8 @@ impl FrameBuilder {
                 out.push(news.limit.limit.policy.number());
                 out.push(u8::from(news.keys.is_some()));
                 news.keys.iter().for_each(|keys| put_key_counts(keys, out));
+                out.push(u8::from(news.mail_before_restart.is_some()));
+                out.extend(news.mail_before_restart.iter().flat_map(|sent| sent.to_be_bytes()));
             }
         });
     }
@@ -177,6 +181,10 @@ impl Frame {
             keys: match self.at < end && self.u8(end)? != 0 {
                 false => None,
                 true => Some(self.key_counts(end)?),
+            },
+            mail_before_restart: match self.at < end && self.u8(end)? != 0 {
+                false => None,
+                true => Some(self.u64(end)?),
             },
         }))
     }

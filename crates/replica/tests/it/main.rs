@@ -5,6 +5,7 @@ mod arrive;
 mod bytes_of;
 mod key_events;
 mod news;
+mod publish;
 mod quiet;
 mod refused;
 mod retire;

@@ -1,0 +1,92 @@
+//! Pub/sub across a restart of the publisher's node: subscribers are closed only if a message may be lost.
+
+use kontiki_replica::{Core, Effect, GroupConfig, Message, NodeInfo, Topic};
+use kontiki_types::{Instant, LogTime, NodeId};
+
+const SENDER: NodeId = NodeId(1);
+const RECEIVER: NodeId = NodeId(2);
+
+/// Two nodes without groups, and what the receiver's subscribers have seen.
+struct Pair {
+    sender: Core,
+    receiver: Core,
+    delivered: usize,
+    gaps: usize,
+}
+
+fn boot(id: NodeId, boot: u32) -> Core {
+    let peers = [SENDER, RECEIVER].map(|id| NodeInfo { id, ..NodeInfo::default() });
+    let me = NodeInfo { id, boot, ..NodeInfo::default() };
+    let mut core = Core::new(me, GroupConfig::default(), peers, []);
+    core.set_time(Instant(1_000_000), LogTime(1));
+    core
+}
+
+impl Pair {
+    /// Returns nodes between which one message has passed.
+    fn new() -> Self {
+        let (sender, receiver) = (boot(SENDER, 1), boot(RECEIVER, 1));
+        let mut pair = Self { sender, receiver, delivered: 0, gaps: 0 };
+        pair.exchange();
+        pair.publish();
+        pair.exchange();
+        pair
+    }
+
+    fn publish(&mut self) {
+        let message = Message { topic: Topic::Channel, channel: "c".into(), payload: "m".into() };
+        self.sender.publish(&message);
+    }
+
+    fn restart_sender(&mut self, number: u32, keeps_counts: bool) {
+        let counts = self.sender.messages_sent();
+        self.sender = boot(SENDER, number);
+        self.sender.set_messages_before_restart(counts.into_iter().filter(|_| keeps_counts));
+    }
+
+    /// Lets frames pass until both are silent. Returns the messages delivered and the gaps found so far.
+    fn exchange(&mut self) -> (usize, usize) {
+        self.sender.tick();
+        self.receiver.tick();
+        for _ in 0..4 {
+            for (_, frame) in self.sender.take_frames() {
+                self.receiver.receive(SENDER, frame).expect("well-formed");
+            }
+            for (_, frame) in self.receiver.take_frames() {
+                self.sender.receive(RECEIVER, frame).expect("well-formed");
+            }
+        }
+        let mut effects = Vec::new();
+        self.receiver.flush(&mut effects);
+        self.delivered += effects.iter().filter(|one| matches!(one, Effect::Publish(_))).count();
+        self.gaps += effects.iter().filter(|one| matches!(one, Effect::Missed)).count();
+        (self.delivered, self.gaps)
+    }
+}
+
+#[test]
+fn a_restart_without_loss_is_no_gap_and_early_messages_arrive() {
+    let mut pair = Pair::new();
+    pair.restart_sender(2, true);
+    pair.publish();
+    pair.exchange();
+    pair.receiver.set_time(Instant(2_000_000), LogTime(1000));
+    assert_eq!(pair.exchange(), (2, 0));
+}
+
+#[test]
+fn a_message_that_died_with_its_node_is_a_gap() {
+    let mut pair = Pair::new();
+    pair.publish();
+    pair.restart_sender(2, true);
+    assert_eq!(pair.exchange(), (1, 1));
+}
+
+#[test]
+fn unknown_counts_or_an_unseen_boot_are_a_gap() {
+    for (number, keeps_counts) in [(2, false), (3, true)] {
+        let mut pair = Pair::new();
+        pair.restart_sender(number, keeps_counts);
+        assert_eq!(pair.exchange(), (1, 1), "boot {number}");
+    }
+}
