@@ -57,6 +57,7 @@ mod placing;
 mod pool;
 mod priority;
 mod publish_counts;
+mod read_ahead;
 mod refusal;
 mod registry;
 mod reports;

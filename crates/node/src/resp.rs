@@ -32,6 +32,7 @@ use crate::flow::Writes;
 use crate::input::Input;
 use crate::outbox::Outbox;
 use crate::output::Output;
+use crate::read_ahead::ReadAhead;
 use crate::shared::Shared;
 use crate::wire::{Ready, Wire};
 
@@ -150,6 +151,7 @@ struct Session {
     connection: Connection,
     parser: RequestParser,
     input: BytesMut,
+    read_ahead: ReadAhead,
     output: Output,
     outbox: Arc<Outbox>,
     node: Arc<Shared>,
@@ -188,6 +190,7 @@ impl Session {
             connection: if kind.is_cluster { connection.on_cluster_port() } else { connection },
             parser,
             input: BytesMut::new(),
+            read_ahead: ReadAhead::new(Arc::clone(&node.read_ahead)),
             output: Output::new(Arc::clone(&node.flow)),
             outbox,
             node,
@@ -208,6 +211,7 @@ impl Session {
         loop {
             self.wait_on();
             self.advance()?;
+            let reads_ahead = self.read_ahead();
             if let Some(since) = answered.take() {
                 let took = clock::now().since(since);
                 self.node.metrics.stages.reply.observe(took.as_secs_f64());
@@ -231,9 +235,7 @@ impl Session {
             let look_at =
                 close_at.into_iter().chain(self.output.look_at()).chain(waits_until).min();
             let turns_away = close_at.is_some() && self.turns_away();
-            // What follows a command that waits is read to hear of it if the client goes.
-            let reads =
-                self.accepts() || self.connection.is_blocked() && self.input.len() < READ_BYTES;
+            let reads = self.accepts() || reads_ahead;
             let wanted = self.parser.bytes_missing(&self.input).clamp(READ_BYTES, READ_BYTES_MAX);
             self.input.reserve(wanted);
             self.outbox.gauges.show(&mut self.connection, &self.input, unread, reads);
@@ -284,6 +286,29 @@ impl Session {
         // An AUTH may have waited.
         self.parser.set_authenticated(self.connection.is_authenticated());
         self.writes.add(&self.requests[before..]);
+    }
+
+    /// Returns whether to read input behind a blocked command, in order to notice a disconnect. Ends the wait if the
+    /// memory for that is used up.
+    fn read_ahead(&mut self) -> bool {
+        if !self.connection.is_blocked() {
+            if self.read_ahead.is_used() {
+                self.read_ahead.set(self.input.len());
+                if !self.read_ahead.is_used() {
+                    // Frees the large buffer.
+                    self.input = BytesMut::from(&self.input[..]);
+                }
+            }
+            return false;
+        }
+        let has_room = self.read_ahead.set(self.input.len());
+        if !has_room {
+            let before = self.requests.len();
+            self.connection.unblock_for_input(&*self.node, &mut self.requests);
+            self.writes.add(&self.requests[before..]);
+            self.submit();
+        }
+        has_room
     }
 
     /// Goes as far as possible with what is there: input that was read, answers, and output. Anything

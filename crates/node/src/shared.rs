@@ -23,6 +23,7 @@ use crate::metrics::Metrics;
 use crate::monitors::Monitors;
 use crate::pauses::Pauses;
 use crate::publish_counts::PublishCounts;
+use crate::read_ahead::ReadAheadBudget;
 use crate::registry::Registry;
 use crate::settings::LiveSettings;
 use crate::signals::{Moving, News, Waker};
@@ -31,6 +32,9 @@ use crate::views::Views;
 
 /// What clients keep is noted in this part of the memory for connections.
 const TRACKING_SHARE: usize = 8;
+
+/// Input behind blocked commands gets this fraction of the memory for connections.
+const READ_AHEAD_SHARE: usize = 2;
 
 /// What the tasks and threads of a node share.
 pub(crate) struct Shared {
@@ -64,6 +68,8 @@ pub(crate) struct Shared {
     pub(crate) budgets: Budgets,
     /// What the transactions and watched keys of all connections may take of it.
     pub(crate) transactions: QueueBudget,
+    /// What input behind blocked commands may take of it.
+    pub(crate) read_ahead: Arc<ReadAheadBudget>,
     /// The state engine, to look at.
     pub(crate) engine: EngineMeter,
     pub(crate) view: View,
@@ -153,6 +159,7 @@ impl Shared {
             metrics,
             budgets,
             transactions: QueueBudget::new(transactions),
+            read_ahead: Arc::new(ReadAheadBudget::new(connections / READ_AHEAD_SHARE)),
             engine,
             view: View::default(),
             atlas: Mutex::default(),

@@ -235,6 +235,14 @@ impl Connection {
         self.unblock(reply, host, requests);
     }
 
+    /// Fails the blocking command, unless there is an element for it now. For a driver that cannot buffer more
+    /// input, and so would not notice if the client disconnected.
+    pub fn unblock_for_input(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
+        const LINE: &str =
+            "UNBLOCKED too much input is pipelined behind a blocking command; nothing was taken";
+        self.unblock(error(LINE), host, requests);
+    }
+
     /// Ends the waiting with this reply, unless there is something for it. Returns whether there was any.
     pub(super) fn unblock(
         &mut self,
