@@ -3,6 +3,7 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_kv::Limit;
@@ -114,6 +115,8 @@ fn settings(config: &Config) -> Result<Settings> {
     settings.client_certificates = config.tls_client_certificates;
     settings.insecure = config.insecure;
     settings.maxclients = config.maxclients;
+    settings.idle_timeout = Duration::from_secs(config.timeout.0.into());
+    settings.notify_keyspace_events = config.notify_keyspace_events;
     settings.output_bytes_max = bytes(config.output_bytes_max);
     settings.entry_bytes_max = bytes(config.entry_bytes_max);
     settings.pipeline_max = config.pipeline_max;

@@ -57,7 +57,6 @@ fn fixed(node: &Shared) -> Vec<Setting> {
         setting("proto-max-bulk-len", &node.settings.entry_bytes_max().to_string(), Form::Memory),
         setting("replicaof", "", Form::Text),
         setting("slaveof", "", Form::Text),
-        setting("timeout", "0", NUMBER),
         setting("tls-port", &tls_port.to_string(), NUMBER),
     ]
 }
@@ -135,6 +134,17 @@ fn live(node: &Shared) -> Vec<Setting> {
             Form::Number(0, SLOWLOG_LEN_MAX),
             |node, len| {
                 node.metrics.slow.set_log_len_max(number(len));
+                Ok(())
+            },
+        ),
+        setting(
+            "timeout",
+            node.settings.idle_timeout().as_secs().to_string(),
+            Form::Number(0, i32::MAX as i64),
+            |node, seconds| {
+                node.settings.set_idle_timeout(number(seconds).unsigned_abs());
+                // Idle connections have to compute their deadline again.
+                node.registry.wake_all();
                 Ok(())
             },
         ),

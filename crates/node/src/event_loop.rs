@@ -11,9 +11,9 @@ use kontiki_apply::{Event, LogWork, Task, Trouble, TroubleKind};
 use kontiki_net::PeerTransport;
 use kontiki_raft::{Role, StorageSpace};
 use kontiki_replica::steward::CONTROLLER;
-use kontiki_replica::{Caller, ChangeFailure, Core, Effect, Host, NodeInfo, Request};
+use kontiki_replica::{Caller, ChangeFailure, Core, Effect, EventSetting, Host, NodeInfo, Request};
 use kontiki_types::{GroupId, Member};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tracing::{debug, info, warn};
 
 use crate::apply::{ApplyHandle, Work};
@@ -83,6 +83,8 @@ pub(crate) struct EventLoop {
     /// Who waits until nothing is led here any more.
     retiring: Option<oneshot::Sender<()>>,
     governor: Option<Governor>,
+    /// The setting `notify-keyspace-events`, for the task that stores it.
+    pub(crate) event_setting: watch::Sender<EventSetting>,
     /// What the start has still to reach.
     starting: Option<Starting>,
     turn_began: kontiki_types::Instant,
@@ -128,6 +130,7 @@ impl EventLoop {
             atlas_shown: None,
             retiring: None,
             governor: None,
+            event_setting: watch::Sender::default(),
             starting: None,
             turn_began: kontiki_types::Instant(0),
             replicating: Underway::default(),
@@ -460,7 +463,10 @@ impl EventLoop {
                     self.node.close_subscribers();
                     self.node.users_are_stale.notify_one();
                 }
-                Effect::Events(flags) => self.node.messages.set_events(flags),
+                Effect::Events(flags) => {
+                    self.node.messages.set_events(flags);
+                    self.event_setting.send_replace(self.core.event_setting());
+                }
                 Effect::Limit(limit) => {
                     self.node.set_limit(limit);
                     work.push(Work::Task(Task::Limit(limit)));

@@ -22,6 +22,7 @@ mod configuration;
 mod descriptors;
 mod error;
 mod event_loop;
+mod event_setting;
 mod flow;
 mod founding;
 mod gauges;

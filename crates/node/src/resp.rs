@@ -167,6 +167,8 @@ struct Session {
     has_heard: bool,
     /// Since when the connection is to close, and since when it has been quiet.
     closing: Option<(Instant, Instant)>,
+    /// When bytes were last read or written.
+    active_at: kontiki_types::Instant,
 }
 
 impl Session {
@@ -202,6 +204,7 @@ impl Session {
             has_put_off: false,
             has_heard: false,
             closing: None,
+            active_at: clock::now(),
         }
     }
 
@@ -232,8 +235,18 @@ impl Session {
                 continue;
             }
             let waits_until = self.connection.deadline().map(clock::timer_at);
-            let look_at =
-                close_at.into_iter().chain(self.output.look_at()).chain(waits_until).min();
+            let idle_at = self.idle_deadline();
+            if idle_at.is_some_and(|at| at <= clock::now()) {
+                // The node itself may have been too busy to read.
+                if self.accepts() && !self.has_nothing_to_read()? {
+                    continue;
+                }
+                debug!(id = self.connection.id(), "closing an idle client");
+                return Ok(());
+            }
+            let deadlines =
+                [close_at, self.output.look_at(), waits_until, idle_at.map(clock::timer_at)];
+            let look_at = deadlines.into_iter().flatten().min();
             let turns_away = close_at.is_some() && self.turns_away();
             let reads = self.accepts() || reads_ahead;
             let wanted = self.parser.bytes_missing(&self.input).clamp(READ_BYTES, READ_BYTES_MAX);
@@ -323,6 +336,9 @@ impl Session {
             self.output.write(&mut self.wire, self.connection.output())?;
             let written = unread - self.unread();
             self.node.metrics.statistics.count_output(written);
+            if written > 0 {
+                self.active_at = clock::now();
+            }
             self.make_room();
             self.submit();
             if is_starved || !self.accepts() {
@@ -356,6 +372,20 @@ impl Session {
         is_idle.then(|| (since + BUSY_MAX).min(quiet_since + quiet))
     }
 
+    /// Returns when the setting `timeout` closes the connection. As in Redis, it spares subscribers, monitors, and
+    /// clients that wait for a reply.
+    fn idle_deadline(&self) -> Option<kontiki_types::Instant> {
+        let timeout = self.node.settings.idle_timeout();
+        let is_exempt = || {
+            let client = self.connection.description();
+            client.is_monitor
+                || client.subscriptions != [0; 3]
+                || self.connection.is_blocked()
+                || !self.connection.is_idle()
+        };
+        (!timeout.is_zero() && !is_exempt()).then(|| self.active_at + timeout)
+    }
+
     /// Whether the client takes its next command to another node, since this node is about to stop.
     fn turns_away(&mut self) -> bool {
         !self.connection.is_in_transaction() && self.connection.is_of_cluster_library(&*self.node)
@@ -363,7 +393,8 @@ impl Session {
 
     /// So many bytes of input have come.
     fn arrives(&mut self, bytes: usize) {
-        self.connection.set_clock(clock::now());
+        self.active_at = clock::now();
+        self.connection.set_clock(self.active_at);
         self.node.metrics.statistics.count_input(bytes);
         self.stir();
     }
@@ -377,6 +408,7 @@ impl Session {
 
     /// Whether the socket is empty. What is read has a reply due, so that the connection is not quiet.
     fn has_nothing_to_read(&mut self) -> io::Result<bool> {
+        self.input.reserve(READ_BYTES);
         match self.wire.try_read(&mut self.input) {
             Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(bytes) => {

@@ -2,10 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kontiki_kv::Limit;
+use kontiki_kv::{EventFlags, Limit};
 use kontiki_net::{ClientCertificates, Limits, LiveSecurity, PeerConfig, Security};
 use kontiki_raft::{Config, Lease};
 use kontiki_replica::{ConnectionLimits, CrossSlot, GroupConfig, Redirect, RedisMode};
@@ -150,6 +150,10 @@ pub struct Settings {
     pub insecure: bool,
     /// Open client connections at the most.
     pub maxclients: usize,
+    /// A client that is idle for this long, in whole seconds, is disconnected. Zero: never.
+    pub idle_timeout: Duration,
+    /// The keyspace notifications to publish, until an operator changes them.
+    pub notify_keyspace_events: EventFlags,
     /// Unwritten replies of one connection, in bytes: it is not read on beyond it, and a larger reply is an
     /// error.
     pub output_bytes_max: usize,
@@ -222,6 +226,8 @@ impl Settings {
             live: None,
             insecure: false,
             maxclients: 10_000,
+            idle_timeout: Duration::ZERO,
+            notify_keyspace_events: EventFlags::NONE,
             output_bytes_max: 128 << 20,
             entry_bytes_max: 8 << 20,
             pipeline_max: 1024,
@@ -262,6 +268,7 @@ pub(crate) struct LiveSettings {
     maxclients: AtomicUsize,
     /// More than this the process cannot have, for want of descriptors.
     maxclients_max: usize,
+    idle_timeout_seconds: AtomicU64,
     pub(crate) output_bytes_max: usize,
     /// Writes that all connections together have under way, in bytes.
     pub(crate) writes_bytes_max: usize,
@@ -281,6 +288,7 @@ impl LiveSettings {
         Self {
             maxclients: AtomicUsize::new(settings.maxclients),
             maxclients_max,
+            idle_timeout_seconds: AtomicU64::new(settings.idle_timeout.as_secs()),
             output_bytes_max: settings.output_bytes_max,
             // All writes may go to one leader, and this node may send as much again as a leader itself.
             writes_bytes_max: (settings.peer_transport.queue_bytes_max / 4)
@@ -309,6 +317,15 @@ impl LiveSettings {
         }
         self.maxclients.store(max, Ordering::Relaxed);
         Ok(())
+    }
+
+    /// Returns the setting `timeout`; zero if idle clients stay connected.
+    pub(crate) fn idle_timeout(&self) -> Duration {
+        Duration::from_secs(self.idle_timeout_seconds.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn set_idle_timeout(&self, seconds: u64) {
+        self.idle_timeout_seconds.store(seconds, Ordering::Relaxed);
     }
 
     pub(crate) fn entry_bytes_max(&self) -> usize {

@@ -32,6 +32,7 @@ use crate::clock;
 use crate::descriptors::Descriptors;
 use crate::error::StartError;
 use crate::event_loop::{Ended, EventLoop};
+use crate::event_setting;
 use crate::founding;
 use crate::http;
 use crate::input::Input;
@@ -188,6 +189,7 @@ impl Node {
         }
         clock.done("replicas");
         let founding = notes::founding_configuration(&directory);
+        let key_events = event_setting::initial(&directory, settings.notify_keyspace_events);
         let directory = Arc::new(Mutex::new(directory));
         let transfers = Transfers::new(snapshots.clone());
         let mut stage = Stage::new(engine, transfers, Arc::clone(&directory), raft, seed);
@@ -295,6 +297,8 @@ impl Node {
         let mut core = Core::new(me, group, known.into_values(), tombstones);
         core.set_time(clock::now(), clock::wall_time());
         core.begin_with_limit(settings.limit);
+        core.begin_with_events(key_events);
+        node.messages.set_events(key_events.flags);
         core.set_messages_before_restart(node.publish_counts.open(&settings.dir, boot));
         if let Some(configuration) = configuration {
             core.set_configuration(configuration);
@@ -319,6 +323,9 @@ impl Node {
         let event_loop = event_loop.with_governor(Governor::new(settings.memory_bytes, meter));
         let event_loop = event_loop.with_snapshot_rate(settings.snapshot_rate);
         let event_loop = event_loop.with_start(clock.runs(&node.metrics.start, begun));
+        let (changes, configured) =
+            (event_loop.event_setting.subscribe(), settings.notify_keyspace_events);
+        tokio::spawn(event_setting::persist(changes, configured, Arc::clone(&directory)));
         let (sender, ended) = oneshot::channel();
         start_loop(event_loop, sender)?;
         let http_max = descriptors.http;

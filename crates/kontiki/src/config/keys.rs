@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kontiki_kv::Policy;
+use kontiki_kv::{EventFlags, Policy};
 use kontiki_net::ClientCertificates;
 use kontiki_node::{CrossSlot, Redirect, RedisMode};
 use kontiki_types::Level;
 
-use super::value::{LogFormat, OrZero, Peer, Setting, Size, Value};
+use super::value::{LogFormat, OrZero, Peer, Seconds, Setting, Size, Value};
 
 /// One key, as data.
 pub(super) struct Key {
@@ -197,6 +197,12 @@ sections! {
         /// Open connections of Redis clients. Lowered, with a line in the log, where the process may not
         /// open so many files (`ulimit -Hn`).
         maxclients: usize = 10_000, "10000";
+        /// Disconnects a client that is idle for this many seconds, unless it is blocked, subscribed or a monitor.
+        /// `0`: never. `CONFIG SET timeout` changes it for one node, until that stops.
+        timeout: Seconds = Seconds(0), "300";
+        /// The keyspace notifications to publish, in Redis' letters. They hold for the whole cluster and survive
+        /// restarts. The latest change wins: a `CONFIG SET`, or a node that restarts with another value here.
+        notify_keyspace_events: EventFlags = EventFlags::NONE, "\"Ex\"";
         /// One reply, and the replies that a client has not read
         /// ([limits.md](limits.md#clients-that-write-first)). `memory` may lower it.
         output_bytes_max: Size = mib(128), "\"128MiB\"";

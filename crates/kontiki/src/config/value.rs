@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kontiki_kv::Policy;
+use kontiki_kv::{EventFlags, Policy};
 use kontiki_net::ClientCertificates;
 use kontiki_node::{CrossSlot, Redirect, RedisMode};
 use kontiki_types::Level;
@@ -276,6 +276,40 @@ impl Setting for Duration {
         let fits = |(_, unit): &&(&str, u64)| micros.is_multiple_of(*unit);
         let (unit, each) = TIME_UNITS.iter().find(fits).unwrap_or(&("us", 1));
         Some(quoted(&format!("{}{unit}", micros / each)))
+    }
+}
+
+/// Whole seconds: a bare number as in Redis, or a time with its unit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Seconds(pub(crate) u32);
+
+impl Setting for Seconds {
+    const PLACEHOLDER: Option<&'static str> = Some("SECONDS");
+
+    fn read(value: &Value) -> Result<Self, String> {
+        let with_unit = || {
+            let OrZero(time) = OrZero::<Duration>::read(value).ok()?;
+            (time.subsec_nanos() == 0).then_some(time.as_secs())
+        };
+        let seconds = value.unsigned().or_else(with_unit).and_then(|all| u32::try_from(all).ok());
+        seconds.map(Self).ok_or_else(|| wrong("whole seconds such as 300 or \"5m\"", value))
+    }
+
+    fn shown(&self) -> Option<String> {
+        Some(self.0.to_string())
+    }
+}
+
+impl Setting for EventFlags {
+    const PLACEHOLDER: Option<&'static str> = Some("LETTERS");
+
+    fn read(value: &Value) -> Result<Self, String> {
+        let flags = value.text().and_then(Self::parse);
+        flags.ok_or_else(|| wrong("letters out of \"Ag$lshzxeKEtmdn\"", value))
+    }
+
+    fn shown(&self) -> Option<String> {
+        Some(quoted(&self.to_string()))
     }
 }
 

@@ -91,3 +91,26 @@ fn a_disconnect_is_noticed_on_the_cluster_port_for_tls() {
     gone.wait().expect("our child");
     await_blocked(&mut client, 0);
 }
+
+#[test]
+fn the_timeout_closes_idle_clients_only() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_TIMEOUT", "10m")]);
+    let [mut subscriber, mut blocked, mut monitor, mut idle] =
+        [0; 4].map(|node| cluster.client(node));
+    subscriber.text(&["SUBSCRIBE", "channel"]);
+    blocked.send(b"BLPOP list 0\r\n").expect("sent");
+    await_blocked(&mut idle, 1);
+    monitor.text(&["MONITOR"]);
+    assert_eq!(idle.text(&["CONFIG", "GET", "timeout"]), "timeout\n600");
+    assert!(idle.run(&["CONFIG", "SET", "timeout", "-1"]).is_err());
+    cluster.client(0).text(&["CONFIG", "SET", "timeout", "1"]);
+    let closed = idle.next_message().expect_err("it is closed");
+    assert_eq!(closed.kind(), std::io::ErrorKind::UnexpectedEof);
+
+    // The others have been silent for longer.
+    cluster.client(0).text(&["RPUSH", "list", "job"]);
+    assert_eq!(blocked.next_line(), "list\njob");
+    assert_eq!(subscriber.text(&["PING", "here"]), "pong\nhere");
+    while !monitor.next_line().contains("RPUSH") {}
+}

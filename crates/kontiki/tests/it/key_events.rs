@@ -97,3 +97,25 @@ fn every_node_of_one_group_tells_what_redis_tells() {
 fn every_node_of_several_groups_tells_what_redis_tells() {
     every_node_tells_what_redis_tells(3);
 }
+
+#[test]
+fn the_latest_setting_survives_a_restart_of_all_nodes() {
+    let (_root, dir) = folder();
+    let name = "notify-keyspace-events";
+    // Each start has a configured value, and finds one in effect; then a client may set another.
+    for (configured, in_effect, set) in [("xE", "xE", "AK"), ("xE", "AK", "AK"), ("", "", "")] {
+        let settings = [("KONTIKI_NOTIFY_KEYSPACE_EVENTS", configured)];
+        let cluster = Cluster::with_settings(3, &dir, 1, &settings);
+        for node in 0..3 {
+            let shown = cluster.client(node).text(&["CONFIG", "GET", name]);
+            assert_eq!(shown, format!("{name}\n{in_effect}"));
+        }
+        cluster.client(0).text(&["CONFIG", "SET", name, set]);
+        for node in 0..3 {
+            let mut client = cluster.client(node);
+            until("the setting", || {
+                client.text(&["CONFIG", "GET", name]).ends_with(set).then_some(())
+            });
+        }
+    }
+}

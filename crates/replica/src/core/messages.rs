@@ -145,8 +145,13 @@ impl Core {
         self.tell_news_to_all();
     }
 
-    /// Which events of keys clients hear of.
-    pub(super) fn event_setting(&self) -> EventSetting {
+    /// Takes the setting with which the node starts. One of a higher version at any node overrides it.
+    pub fn begin_with_events(&mut self, setting: EventSetting) {
+        self.hear_events(setting);
+    }
+
+    /// Returns the setting `notify-keyspace-events` with its version.
+    pub fn event_setting(&self) -> EventSetting {
         self.mail.events
     }
 
