@@ -215,13 +215,13 @@ impl Cluster {
         let free = || -> Result<SocketAddr> {
             Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
         };
-        let (resp, grpc, http) = (free()?, free()?, free()?);
+        let (resp, cluster, grpc, http) = (free()?, free()?, free()?, free()?);
         let log = context.scratch.join(format!("node-{id}"));
         let group = Program::new(&self.binary)
             .args(["node", "--id", &id.to_string(), "--dir"])
             .args([context.scratch.join(format!("data/node-{id}"))])
             .args(["--listen", &resp.to_string(), "--listen-grpc", &grpc.to_string()])
-            .args(["--listen-http", &http.to_string()])
+            .args(["--listen-http", &http.to_string(), "--listen-cluster", &cluster.to_string()])
             .args(["--join", &self.nodes[0].grpc.to_string()])
             .spawn_logged(&log)?;
         let (pid, mut group) = (group.id(), group);

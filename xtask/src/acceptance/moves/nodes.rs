@@ -4,11 +4,13 @@
 //! hears of it.
 
 use anyhow::{Result, ensure};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::running::{Running, Stock, native};
 use super::shards::{cluster_command, masters};
+use crate::acceptance::client::Reply;
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::filling::{Data, fill};
 use crate::acceptance::load::{Disturbance, Load};
@@ -117,11 +119,15 @@ fn check(aware: &mut [Running]) -> Result<()> {
 
 /// Waits until each of these nodes says that exactly these nodes lead the groups with slots.
 fn await_masters(cluster: &Cluster, places: &[usize]) -> Result<()> {
-    let port = |place: &usize| i64::from(cluster.nodes()[*place].resp.port());
-    let expected = places.iter().map(port).collect();
+    let name = |place: &usize| match cluster.client(*place).ok()?.call(&["CLUSTER", "MYID"]).ok()? {
+        Reply::Bulk(name) => Some(name),
+        _ => None,
+    };
     wait::until("leaders on all nodes", SPREAD_MAX, || {
+        // A node that is just starting may refuse; that is an answer to wait on.
+        let expected: Option<BTreeSet<_>> = places.iter().map(name).collect();
+        let Some(expected) = expected else { return Ok(None) };
         for place in places {
-            // A node that is just starting may refuse; that is an answer to wait on.
             let Ok(mut client) = cluster.client(*place) else { return Ok(None) };
             if masters(&mut client)? != expected {
                 return Ok(None);

@@ -115,22 +115,22 @@ pub fn await_quiet(context: &Context, cluster: &Cluster, node: usize) -> Result<
     })
 }
 
-/// The nodes, by their ports, that lead groups with slots, as a node tells clients.
-pub fn masters(client: &mut Client) -> Result<BTreeSet<i64>> {
+/// The nodes, by their cluster ids, that lead groups with slots, as a node tells clients.
+pub fn masters(client: &mut Client) -> Result<BTreeSet<Vec<u8>>> {
     let said = client.call(&["CLUSTER", "SLOTS"])?;
     // A node that has just started does not know.
     if matches!(&said, Reply::Error(why) if why.starts_with("CLUSTERDOWN")) {
         return Ok(BTreeSet::new());
     }
     let Reply::Array(ranges) = &said else { bail!("CLUSTER SLOTS answered {said:?}") };
-    let mut ports = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for range in ranges {
         let Reply::Array(parts) = range else { bail!("CLUSTER SLOTS answered {said:?}") };
         if let Some(Reply::Array(master)) = parts.get(2)
-            && let Some(Reply::Integer(port)) = master.get(1)
+            && let Some(Reply::Bulk(name)) = master.get(2)
         {
-            ports.insert(*port);
+            names.insert(name.clone());
         }
     }
-    Ok(ports)
+    Ok(names)
 }
