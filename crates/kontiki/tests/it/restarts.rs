@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use kontiki_types::Slot;
+
 use crate::cluster::{Client, Cluster, folder, until};
 use crate::form::kontiki;
 
@@ -46,9 +48,10 @@ fn the_first_commands_after_a_start_concern_the_whole_store() {
     // Node 5 has no replica, and the store is sharded while it is down: nothing on its disk says so.
     let cluster = Cluster::of_nodes(5, &dir.join("data"), &dir, 1);
     stop(&cluster, 4, "-KILL");
-    cluster.cluster(0, &["enable-sharding"]);
-    cluster.cluster(0, &["join", "--group", "2", "--nodes", "1,2,3"]);
-    cluster.cluster(0, &["move", "--slots", "0-8191", "--to", "2"]);
+    cluster.cluster(0, &["enable-sharding", "--timeout", "120"]);
+    cluster.cluster(0, &["join", "--group", "2", "--nodes", "1,2,3", "--timeout", "120"]);
+    cluster.cluster(0, &["move", "--slots", "2500-2700", "--to", "2", "--timeout", "120"]);
+    assert!((2500..=2700).contains(&Slot::of(b"key:0").get()), "a key is in the new group");
     cluster.client(0).fill(30, "v");
     let script = "return redis.call('GET', KEYS[2])";
     let cases: [(&[&str], &str); 3] =

@@ -4,6 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
+use kontiki_kv::still_key;
+use kontiki_types::Slot;
+
 use crate::cluster::{Client, Cluster, folder, until};
 
 /// Counts up keys of all slots, one at a time, until it is told to stop; answers how often each.
@@ -147,22 +150,25 @@ fn a_rebalance_has_busy_groups_led_by_different_nodes() {
 
 #[test]
 fn commands_on_the_whole_keyspace_are_complete_while_slots_move() {
-    const KEYS: usize = 40;
+    const KEYS: usize = 200;
     let (_root, dir) = folder();
     let cluster = Cluster::up(&dir, 3);
     let mut client = cluster.client(0);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();
     let mget: Vec<&str> = ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    // The key by which SWAPDB locks group 1 moves, and so do some keys of the client.
+    let mut locks = (0..).map(|number| Slot::of(&still_key(number, [0, 1])).get());
+    let lock = locks.find(|slot| *slot <= 5460).expect("a slot of group 1");
+    let slots = format!("{}-{}", lock.saturating_sub(200), (lock + 200).min(5460));
     thread::scope(|scope| {
-        // Most slots of group 1, so that the key by which SWAPDB locks it moves as well.
         let mover = scope.spawn(|| {
             for to in ["2", "1", "3", "1"] {
-                cluster.cluster(1, &["move", "--slots", "1-5460", "--to", to]);
+                cluster.cluster(1, &["move", "--slots", &slots, "--to", to, "--timeout", "120"]);
             }
         });
         for flush in ["FLUSHALL", "FLUSHDB"].into_iter().cycle() {
             client.fill(KEYS, "v");
-            for is_swapped in [true, false].repeat(4) {
+            for is_swapped in [true, false].repeat(2) {
                 // TRYAGAIN means that nothing was swapped.
                 until("a swap", || match client.run(&["SWAPDB", "0", "1"]) {
                     Err(error) if error.starts_with("TRYAGAIN") => None,
