@@ -236,6 +236,29 @@ fn zero_is_a_value_where_it_means_never_or_no_limit() {
     assert!(refused("heartbeat = \"0s\"").contains("a time"));
 }
 
+#[test]
+fn the_idle_timeout_is_whole_seconds() {
+    for (text, seconds) in [("timeout = 0", 0), ("timeout = 300", 300), ("timeout = \"5m\"", 300)] {
+        let mut config = Config::default();
+        file::apply(&mut config, "file", text).expect("valid");
+        assert_eq!(config.timeout.0, seconds, "{text}");
+    }
+    assert!(refused("timeout = \"1500ms\"").contains("whole seconds"));
+    assert!(refused("notify-keyspace-events = \"KEq\"").contains("letters"));
+}
+
+#[test]
+fn contradictory_client_settings_are_refused() {
+    for text in [
+        "redis-mode = \"standalone\"\nredirect = \"always\"",
+        "tls-listen-cluster = \"127.0.0.1:7461\"",
+    ] {
+        let mut config = Config::default();
+        file::apply(&mut config, "file", text).expect("each is valid");
+        assert!(config.check().is_err(), "{text}");
+    }
+}
+
 /// `KONTIKI_REWRITE=1 cargo test -p kontiki documented` rewrites the page.
 #[test]
 fn the_keys_are_documented() {
