@@ -45,7 +45,7 @@ use bytes::{Bytes, BytesMut};
 use kontiki_kv::command::scripts;
 use kontiki_kv::command::{self as commands, Parsed, Read, Write, parse_in, unknown, wrong_arity};
 use kontiki_kv::table::{self, Entry, Flag};
-use kontiki_kv::{FormLimits, KEY_BYTES_MAX, Proposal, Reply, WriteRequest};
+use kontiki_kv::{FormLimits, Proposal, Reply, WriteRequest};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot};
 
 pub use account::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, SlowCall};
@@ -848,13 +848,7 @@ fn parse_bounded(database: u8, args: &[Bytes], host: &dyn Host) -> Result<Parsed
 
 /// The same with a number for commands that choose.
 fn parse_by(choice: u64, database: u8, args: &[Bytes], host: &dyn Host) -> Result<Parsed, Reply> {
-    let parsed = parse_in(database, args, choice)?.by_limits(|| form_limits(host));
-    match parsed.keys().iter().map(|key| key.len()).max() {
-        Some(longest) if longest > KEY_BYTES_MAX => Err(error(&format!(
-            "ERR a key has {longest} bytes, more than the limit of {KEY_BYTES_MAX}"
-        ))),
-        _ => Ok(parsed),
-    }
+    Ok(parse_in(database, args, choice)?.by_limits(|| form_limits(host)))
 }
 
 /// The node's settings that OBJECT ENCODING depends on.
