@@ -102,7 +102,8 @@ pub(crate) enum Command {
 
 #[derive(Args, Debug)]
 #[command(after_help = "Node I listens for Redis clients on BASE_PORT + I, for peers and native \
-                        clients on BASE_PORT + 100 + I, for HTTP on BASE_PORT + 200 + I.\n\n\
+                        clients on BASE_PORT + 100 + I, for HTTP on BASE_PORT + 200 + I. The slot map sends \
+                        Redis Cluster clients to BASE_PORT + 160 + I.\n\n\
                         Example:\n  kontiki up --dir ./data\n  redis-cli -p 7001 SET k v")]
 pub(crate) struct UpArgs {
     /// Number of nodes [default: 3, or those that the store in --dir has].
