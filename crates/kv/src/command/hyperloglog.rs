@@ -1,5 +1,7 @@
 //! HyperLogLogs: counts of different elements.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 
 use super::args::{Args, fail, is};
@@ -238,7 +240,9 @@ const PFSELFTEST: Entry = Entry::new("pfselftest", 1, Group::HyperLogLog, "2.8.9
     .flags(&[Flag::Admin])
     .categories(&[Category::HyperLogLog])
     .parser(|_| {
-        if works() { Ok(Parsed::Read(Read::Answer(Reply::Ok))) } else { fail(error::SELF_TEST) }
+        // Parsing runs on the thread that serves other clients, and the result never changes.
+        static WORKS: LazyLock<bool> = LazyLock::new(works);
+        if *WORKS { Ok(Parsed::Read(Read::Answer(Reply::Ok))) } else { fail(error::SELF_TEST) }
     })
     .doc("O(1)", "Checks that estimates are close.");
 
