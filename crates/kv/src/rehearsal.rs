@@ -32,6 +32,7 @@ use crate::command::functions::{
     self, Fcall, Function, FunctionKill, FunctionLoad, FunctionRestore, FunctionStats,
     KeepLibraries, Library, Running,
 };
+use crate::command::keyspace::{Flush, SwapDb};
 use crate::command::scripts::{Eval, ExecScripts, KeepScript, Lacked, ScriptKill, ScriptLoad};
 use crate::command::{LASTING, Parsed, ScanPosition, Write, error};
 use crate::{
@@ -457,6 +458,11 @@ impl<'a> Rehearsal<'a> {
             Parsed::Read(read) => return read.execute(self),
             Parsed::Write(write) => write,
         };
+        if spans_all_groups(write) && self.first_unserved(Slot::default(), Slot::LAST).is_some() {
+            return error::fixed(
+                "ERR FLUSHALL and SWAPDB cannot be called from a script in a store of several groups",
+            );
+        }
         if !self.ignores_limit
             && write.needs_memory()
             && let Err(refusal) = self.check_memory()
@@ -809,5 +815,13 @@ impl AccessMut for Rehearsal<'_> {
 
     fn forget_scripts(&mut self) {
         self.changes.forget_scripts();
+    }
+}
+
+/// Returns whether a write is FLUSHALL or SWAPDB, which one group cannot execute for the others.
+fn spans_all_groups(write: &Write) -> bool {
+    match write {
+        Write::InDatabase { write, .. } => write.data::<SwapDb>().is_some(),
+        _ => write.data::<Flush>().is_some() || write.data::<SwapDb>().is_some(),
     }
 }

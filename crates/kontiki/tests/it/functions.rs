@@ -228,3 +228,20 @@ fn a_monitor_of_any_node_sees_what_scripts_call() {
         assert_eq!(client.text(&["EVAL", script, "0"]), "0");
     }
 }
+
+/// These calls used to be retried until the request timed out.
+#[test]
+fn a_script_cannot_flush_or_swap_a_store_of_several_groups() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
+    let mut client = cluster.client(0);
+    for database in ["0", "1"] {
+        client.text(&["SELECT", database]);
+        client.text(&["SET", "key", database]);
+        for script in ["return redis.call('FLUSHALL')", "return redis.call('SWAPDB', 0, 1)"] {
+            let refusal = client.run(&["EVAL", script, "1", "key"]).expect_err("a refusal");
+            assert!(refusal.contains("cannot be called from a script"), "{refusal}");
+        }
+        assert_eq!(client.text(&["GET", "key"]), database);
+    }
+}
