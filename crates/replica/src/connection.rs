@@ -514,6 +514,9 @@ impl Connection {
         if self.description.is_monitor && monitor::is_of_keys(entry) {
             return self.reject(error("ERR Replica can't interact with the keyspace"));
         }
+        if let Err(refusal) = table::check_local_limits(entry, args) {
+            return self.reject(refusal);
+        }
         if let Some(refusal) = self.lacks_rights(entry, args, host) {
             return self.reject(refusal);
         }

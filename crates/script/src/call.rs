@@ -113,6 +113,9 @@ impl Calls {
 
     /// Commands that concern no key.
     fn local(&self, entry: &Entry, words: &[Bytes], rehearsal: &mut Rehearsal<'_>) -> Reply {
+        if let Err(refusal) = kontiki_kv::table::check_local_limits(entry, words) {
+            return refusal;
+        }
         match (entry.name, &words[1..]) {
             ("ping", []) => Reply::Simple("PONG"),
             ("ping" | "echo", [text, ..]) => Reply::Bulk(text.clone()),

@@ -10,6 +10,7 @@
 mod describe;
 pub(super) mod forms;
 mod index;
+mod limits;
 mod page;
 mod syntax;
 mod validate;
@@ -20,6 +21,7 @@ use kontiki_types::key_in;
 pub(super) use describe::key_flags;
 pub use describe::{command, help};
 pub use index::CommandId;
+pub use limits::check_local_limits;
 pub use page::page;
 
 use super::args::Args;

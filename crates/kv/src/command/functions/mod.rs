@@ -389,14 +389,14 @@ impl WriteCommand for FunctionFlush {
 impl ReadCommand for FunctionList {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let pattern = self.pattern.as_ref().map(|pattern| pattern.to_ascii_lowercase());
-        let is_meant = |name: &Bytes| {
-            pattern
-                .as_ref()
-                .is_none_or(|pattern| glob::matches(pattern, &name.to_ascii_lowercase()))
-        };
-        let libraries =
-            library::complete(state)?.into_values().filter(|library| is_meant(&library.name));
-        Ok(Reply::Array(libraries.map(|library| listed(library, self.with_code)).collect()))
+        let mut selected = Vec::new();
+        for library in library::complete(state)?.into_values() {
+            if glob::selects(state.meter(), pattern.as_deref(), &library.name.to_ascii_lowercase())?
+            {
+                selected.push(listed(library, self.with_code));
+            }
+        }
+        Ok(Reply::Array(selected))
     }
 }
 
