@@ -1,5 +1,5 @@
 //! What operators and clients of real clusters meet: few descriptors, failing file calls, pipelines of all
-//! shapes, three hosts with TLS, upgrades. `cargo test` runs the small form of each.
+//! shapes, extreme requests, three hosts with TLS, upgrades. `cargo test` runs the small form of each.
 
 use anyhow::{Result, ensure};
 use std::time::Duration;
@@ -11,7 +11,7 @@ const fn minutes(count: u64) -> Duration {
     Duration::from_secs(60 * count)
 }
 
-pub static ITEMS: [Item; 5] = [
+pub static ITEMS: [Item; 6] = [
     Item {
         name: "descriptors",
         title: "300 groups, few descriptors and 1,100 idle connections at every port: nothing lost",
@@ -29,6 +29,12 @@ pub static ITEMS: [Item; 5] = [
         title: "10,000 random pipelines of stock clients get the replies of redis-server",
         limit: minutes(50),
         run: |context| process_test::run(context, &["pipelines::"]),
+    },
+    Item {
+        name: "fuzz",
+        title: "200,000 extreme requests: no node exits, no client stalls, no user exceeds its rights",
+        limit: minutes(50),
+        run: |context| process_test::run(context, &["fuzz::"]),
     },
     Item {
         name: "hosts",

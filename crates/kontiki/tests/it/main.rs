@@ -10,6 +10,7 @@ mod disk_full;
 mod file_errors;
 mod form;
 mod functions;
+mod fuzz;
 mod golden;
 mod hosts;
 mod idle;

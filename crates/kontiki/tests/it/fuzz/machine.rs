@@ -1,0 +1,118 @@
+//! The generated requests on one state machine in this process, which executes far more of them than a cluster does.
+
+use std::panic::{self, AssertUnwindSafe};
+
+use bytes::Bytes;
+use kontiki_kv::command::{Parsed, parse_in};
+use kontiki_kv::table::Group;
+use kontiki_kv::{Asked, Machine, MemStore, Proposal, QueryAnswer, Reply, Verdict, WriteRequest};
+use kontiki_sim::random::Random;
+use kontiki_types::{ClientId, Index, Level, LogId, LogTime, Seq, Term};
+
+use super::generator::{Request, request};
+use super::session::{abbreviated, words};
+use super::values::pick;
+use super::{fixture, grammar};
+use crate::form::amount;
+
+/// Requests after which the data is checked, and replaced by the fixture.
+const ROUND_REQUESTS: u64 = 1000;
+
+/// A group of one replica. Each entry advances its clock by a millisecond.
+struct Replica(Machine<MemStore>);
+
+impl Replica {
+    fn with_fixture() -> Self {
+        let mut replica = Self(Machine::open(MemStore::new()).expect("an empty store"));
+        replica.apply(&Proposal::level(LogTime(1_800_000_000_000), Level::NEWEST));
+        for request in fixture::own_keys() {
+            replica.execute(&request, 0);
+        }
+        replica
+    }
+
+    fn apply(&mut self, proposal: &Proposal) -> Option<Verdict> {
+        let id = LogId::new(Term(1), Index(self.0.applied().index.0 + 1));
+        let mut outcomes = Vec::new();
+        self.0.apply(&[(id, Some(proposal.to_bytes()))], &mut outcomes).expect("apply is total");
+        outcomes.pop().map(|outcome| outcome.verdict)
+    }
+
+    fn execute(&mut self, request: &Request, choice: u64) -> Reply {
+        let now = self.0.log_time();
+        match parse_in(0, request, choice) {
+            Err(refusal) => refusal,
+            Ok(Parsed::Read(read)) => match self.0.ask(&read, now).expect("no damage") {
+                Asked::Answer(QueryAnswer::Reply(reply)) => reply,
+                Asked::Answer(other) => panic!("{other:?}"),
+                Asked::Aside(aside) => aside.answer().expect("no damage"),
+            },
+            Ok(Parsed::Write(write)) => {
+                let mut command = Vec::new();
+                write.encode(&mut command);
+                let request = WriteRequest {
+                    client: ClientId {
+                        connection: self.0.applied().index.0,
+                        ..ClientId::default()
+                    },
+                    seq: Seq(1),
+                    low: Seq(1),
+                    deadline: LogTime(now.0 + 10),
+                    after: None,
+                    slot: write.home_slot(),
+                    command: command.into(),
+                };
+                match self.apply(&Proposal::write(LogTime(now.0 + 1), request)) {
+                    Some(Verdict::Done(reply)) => reply,
+                    other => panic!("{other:?}"),
+                }
+            }
+        }
+    }
+
+    /// Checks that every value survives DUMP and RESTORE, and that the state survives a restart.
+    fn check_round_trips(&mut self) {
+        let reopened = Machine::open(self.0.store().clone()).expect("a readable store");
+        assert_eq!(reopened.state_hash().expect("a hash"), self.0.state_hash().expect("a hash"));
+        let Reply::Array(keys) = self.execute(&words("KEYS *"), 0) else { panic!("no keys") };
+        for key in keys {
+            let Reply::Bulk(key) = key else { panic!("{key:?}") };
+            let dump = |key: Bytes| vec!["DUMP".into(), key];
+            // It may have expired.
+            let Reply::Bulk(payload) = self.execute(&dump(key.clone()), 0) else { continue };
+            let restore =
+                [words("RESTORE copy 0"), vec![payload.clone()], words("REPLACE")].concat();
+            let name = abbreviated(&[vec![key]]);
+            assert_eq!(self.execute(&restore, 0), Reply::Ok, "{name}");
+            assert!(self.execute(&dump("copy".into()), 0) == Reply::Bulk(payload), "{name}");
+        }
+    }
+}
+
+#[test]
+fn no_command_panics_and_every_value_round_trips() {
+    let mut grammars = grammar::all();
+    // Scripts need a leader, and flushes would leave the other commands nothing to work on.
+    grammars.retain(|grammar| {
+        let entry = grammar.entry;
+        !entry.is_local() && ![Group::Scripting, Group::Server].contains(&entry.group)
+    });
+    let count = super::setting("KONTIKI_FUZZ_REQUESTS").unwrap_or(amount(500_000, 5000));
+    let mut failures = Vec::new();
+    for seed in (super::seed()..).take(count.div_ceil(ROUND_REQUESTS) as usize) {
+        let (mut random, mut replica, mut last) =
+            (Random::new(seed), Replica::with_fixture(), Vec::new());
+        let round = panic::catch_unwind(AssertUnwindSafe(|| {
+            for _ in 0..ROUND_REQUESTS {
+                last = request(pick(&mut random, &grammars), false, &mut random);
+                replica.execute(&last, random.number());
+            }
+            last = words("(round-trips)");
+            replica.check_round_trips();
+        }));
+        if round.is_err() {
+            failures.push(format!("KONTIKI_FUZZ_SEED={seed}: {}", abbreviated(&[last])));
+        }
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
