@@ -42,7 +42,7 @@ pub(crate) struct ExpiryCursor {
 
 impl ExpiryCursor {
     /// Returns where to scan for the rows that start with `prefix`, a generation and an expiry.
-    fn resume(&self, prefix: Vec<u8>) -> Vec<u8> {
+    pub(crate) fn resume(&self, prefix: Vec<u8>) -> Vec<u8> {
         match &self.deleted {
             Some(row) if row.starts_with(&prefix) => layout::behind(row),
             _ => prefix,

@@ -194,6 +194,12 @@ impl Proposal {
         Some(Budget::from_bytes(*trailer))
     }
 
+    /// Returns the stamp of an encoded proposal if it is a tick.
+    pub(crate) fn tick_stamp(encoded: &[u8]) -> Option<LogTime> {
+        let stamp = encoded.strip_prefix(&[VERSION, TICK])?.try_into().ok()?;
+        Some(LogTime(u64::from_be_bytes(stamp)))
+    }
+
     /// Whether an encoded proposal has the replicas compared: that reads a part of the state.
     pub fn is_check(encoded: &[u8]) -> bool {
         encoded.get(1) == Some(&CHECK)

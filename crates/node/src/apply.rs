@@ -389,6 +389,15 @@ impl<E: Engine> ApplyStage<E> {
                         return false;
                     }
                     let machine = self.stage.machines().get(*group);
+                    let expires_many = |entry: &Entry<Bytes>| match (&entry.data, machine) {
+                        (EntryData::Command(command), Some(machine)) => {
+                            machine.expires_many(command)
+                        }
+                        _ => false,
+                    };
+                    if some.iter().any(expires_many) {
+                        return false;
+                    }
                     // A commit would have to wait for the engine.
                     if machine.is_none_or(|machine| machine.store().persister().is_due()) {
                         return false;

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use kontiki_kv::LookupCounts;
 use kontiki_kv::table::{CommandId, Entry};
 use kontiki_replica::Call;

@@ -14,6 +14,7 @@ use super::Machine;
 use crate::budget::{Budget, Scope, Usage};
 use crate::command::joint::Carried;
 use crate::command::{LARGE, Read, ScanPosition};
+use crate::layout;
 use crate::query::View;
 use crate::{
     Access, BadBytes, MachineError, Meter, Proposal, QueryAnswer, Record, Reply, Store, Value,
@@ -79,6 +80,21 @@ impl<S: Store> Machine<S> {
         let mut weight = |key: &Bytes| view.get(key).map_or(0, |record| record.value.weight());
         let efforts = writes.iter().map(|write| write.effort(&mut weight));
         efforts.fold(0, usize::saturating_add) >= LARGE
+    }
+
+    /// Returns whether an entry is a tick that expires so many keys that it should not run on a thread which also
+    /// sends heartbeats.
+    pub fn expires_many(&self, payload: &[u8]) -> bool {
+        const MANY: usize = 64;
+        let Some(stamp) = Proposal::tick_stamp(payload) else { return false };
+        let now = self.tables.log_time.max(stamp).0;
+        if self.next_due > now {
+            return false;
+        }
+        let (from, to) = layout::due_between(self.tables.generation, self.next_due, now);
+        // A failure shows when the entry is applied.
+        let due = self.store.range(&self.expiry_cursor.resume(from), &to, MANY);
+        due.is_ok_and(|due| due.len() == MANY)
     }
 
     /// As [`Machine::query`], but does not carry out a read that takes long.

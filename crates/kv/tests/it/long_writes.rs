@@ -1,7 +1,7 @@
 //! Which writes take long.
 
 use kontiki_kv::command::{Parsed, Write as Command};
-use kontiki_kv::{JointId, JointStep};
+use kontiki_kv::{JointId, JointStep, Proposal};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 
 use crate::group::{Group, Write, parsed};
@@ -63,4 +63,16 @@ fn a_write_takes_long_if_it_goes_through_large_values() {
     assert!(takes_long(&group, &exec(&["SET a 1", "SUNION small large"])));
     assert!(takes_long(&group, &exec(&["SUNIONSTORE to large", "SET a 1"])));
     assert!(!takes_long(&group, &exec(&["SET a 1", "SISMEMBER large a"])));
+}
+
+#[test]
+fn only_a_tick_with_many_due_keys_expires_many() {
+    let mut group = Group::new();
+    group.run("SET early value PXAT 10");
+    (0..100).for_each(|key| drop(group.run(&format!("SET key:{key} value PXAT 20"))));
+    let expires_many =
+        |group: &Group, now| group.machine.expires_many(&Proposal::tick(LogTime(now)).to_bytes());
+    assert_eq!([5, 10, 20].map(|now| expires_many(&group, now)), [false, false, true]);
+    group.tick(20);
+    assert!(!expires_many(&group, 20));
 }
