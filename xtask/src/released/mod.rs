@@ -51,10 +51,9 @@ pub fn build(root: &Path) -> Result<bool> {
         let binary = target.join("released").join(release.binary);
         if !binary.exists() {
             let source = source(root, &target, release)?;
-            // An example activates the features of dev-dependencies, as `cargo test` does.
             let built = Program::new("cargo")
-                .args(["build", "--workspace", "--bin", "kontiki", "--example", "load"])
-                .args([Path::new("--target-dir"), &target])
+                .args(["build", "--workspace", "--bin", "kontiki", "--target-dir"])
+                .args([&target])
                 .in_directory(&source)
                 .passes()?;
             if !built {
