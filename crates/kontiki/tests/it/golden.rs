@@ -9,8 +9,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
+use std::time::Duration;
 
-use crate::cluster::{Client, Cluster, folder};
+use crate::cluster::{Client, Cluster, folder, until};
 use crate::form::kontiki;
 use crate::upgrade::Release;
 
@@ -78,7 +80,7 @@ fn keep(data: &Path, name: &str) {
             let bytes = fs::read(file).expect("a segment");
             let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
             fs::write(file, &bytes[..end]).expect("a file");
-        } else if file.to_string_lossy().contains("/spare-") {
+        } else if file.to_string_lossy().contains("/spare-") || file.ends_with("reserve") {
             fs::remove_file(file).expect("a file");
         }
     });
@@ -198,6 +200,14 @@ fn rewrite_version_2(program: &Path) {
     BEFORE_RESTART.iter().for_each(|write| drop(line(&mut client, write)));
     client.text(&["EVAL", LARGE, "0"]);
     client.text(&["FUNCTION", "LOAD", LIBRARY]);
+    // A group writes its tables soon after it has deleted the keys of migrated slots.
+    first.cluster(0, &["move", "--slots", "4096-8191", "--to", "2"]);
+    first.cluster(0, &["move", "--slots", "12288-16383", "--to", "1"]);
+    until("the tables of both groups", || {
+        thread::sleep(Duration::from_millis(100));
+        let groups = fs::read_dir(data.join("node-1/state")).ok()?.flatten();
+        (groups.filter(|group| group.path().join("current").exists()).count() >= 2).then_some(())
+    });
     drop(first);
     let second = Cluster::by(Command::new(program), 1, &data, &dir, 2);
     second.cluster(0, &["move", "--slots", "0-1023", "--to", "2"]);
@@ -220,6 +230,14 @@ fn check_version_2(store: &Cluster) {
     assert!(refusal.starts_with("NOPERM"), "{refusal}");
 }
 
+/// Restores a backup into a new store with another number of groups.
+fn check_restored(backup: &Path) {
+    let (_root, dir) = folder();
+    let store = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
+    succeeds(Command::new(kontiki()).args(["restore", "--addr", &store.nodes[0].grpc]).arg(backup));
+    check_version_2(&store);
+}
+
 #[test]
 fn a_store_and_a_backup_of_version_2_have_everything() {
     if let Some(program) = rewriter(Release::Second) {
@@ -234,4 +252,10 @@ fn a_store_and_a_backup_of_version_2_have_everything() {
         let mode = dir.join("data/node-1").join(name).metadata().expect("a directory").mode();
         assert_eq!(mode & 0o007, 0, "{name} is world-readable");
     }
+    check_restored(&golden("version-2.backup"));
+
+    // Today's backup of the old store keeps the overlong key, the users and the functions, too.
+    let backup = dir.join("store.backup");
+    succeeds(Command::new(kontiki()).args(["backup", "--addr", &store.nodes[0].grpc]).arg(&backup));
+    check_restored(&backup);
 }
