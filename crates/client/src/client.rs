@@ -273,6 +273,27 @@ impl Client {
         compares: impl IntoIterator<Item = Compare>,
         ops: impl IntoIterator<Item = Op>,
     ) -> Result<Option<Vec<OpResult>>, Error> {
+        self.transaction_in(KeyForm::Client, compares, ops).await
+    }
+
+    /// As [`Client::transaction`], with keys in the form that [`Client::batch_stored`] takes.
+    ///
+    /// # Errors
+    /// As [`Client::transaction`].
+    pub async fn transaction_stored(
+        &self,
+        compares: impl IntoIterator<Item = Compare>,
+        ops: impl IntoIterator<Item = Op>,
+    ) -> Result<Option<Vec<OpResult>>, Error> {
+        self.transaction_in(KeyForm::Stored, compares, ops).await
+    }
+
+    async fn transaction_in(
+        &self,
+        form: KeyForm,
+        compares: impl IntoIterator<Item = Compare>,
+        ops: impl IntoIterator<Item = Op>,
+    ) -> Result<Option<Vec<OpResult>>, Error> {
         let compares: Vec<_> = compares
             .into_iter()
             .map(|Compare { key, version }| proto::Compare { key, version: version.0 })
@@ -284,7 +305,8 @@ impl Client {
         let length = length + compares.iter().map(|compare| compare.key.len()).sum::<usize>();
         let sent = ops.clone();
         let request = |session| TransactionRequest { session: Some(session), compares, ops: sent };
-        let attempt = |node: Node, request| async move { node.kv().transaction(request).await };
+        let attempt =
+            |node: Node, request| async move { node.kv().transaction(form.request(request)).await };
         let answer = self.write(length, slot, request, attempt).await?;
         self.0.stamps.heard(answer.log_time_ms);
         match answer.succeeded {

@@ -216,7 +216,7 @@ async fn attempt(client: &Client, mut batch: Vec<Op>) -> Result<(), Error> {
         && *version != Version::ABSENT
     {
         let unchanged = Compare { key: key.clone(), version: *version };
-        if client.transaction([unchanged], [Op::Append { key, value }]).await?.is_none() {
+        if client.transaction_stored([unchanged], [Op::Append { key, value }]).await?.is_none() {
             return Err(Error::MayRetry {
                 reason: Reason::Conflict,
                 message: "a large string changed while it was written".to_owned(),

@@ -1,4 +1,4 @@
-//! The form of the keys in a `Batch` call.
+//! The form of the keys in a `Batch` or `Transaction` call.
 
 use tonic::Request;
 use tonic::metadata::MetadataValue;

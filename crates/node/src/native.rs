@@ -266,12 +266,15 @@ impl Kv for Native {
         &self,
         request: tonic::Request<proto::TransactionRequest>,
     ) -> Answered<proto::TransactionResponse> {
+        let form = KeyForm::of(&request);
         let proto::TransactionRequest { session, compares, ops } = request.into_inner();
-        compares
-            .iter()
-            .try_for_each(|compare| check_existing_key(&compare.key))
-            .map_err(refused)?;
-        check_keys(&ops)?;
+        if form == KeyForm::Client {
+            compares
+                .iter()
+                .try_for_each(|compare| check_existing_key(&compare.key))
+                .map_err(refused)?;
+            check_keys(&ops)?;
+        }
         let compare = compares.into_iter().map(|compare| (compare.key, compare.version)).collect();
         let results = self.operations(session, compare, ops).await?;
         Ok(Response::new(proto::TransactionResponse {

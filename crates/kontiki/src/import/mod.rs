@@ -10,8 +10,8 @@ use anyhow::{Result, bail};
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Row};
 use kontiki_kv::command::MAX_VALUE_BYTES;
-use kontiki_kv::{KeyRow, Value};
-use kontiki_types::{DATABASES, LogTime, PAGE_MARK, key_in, split_key};
+use kontiki_kv::{KeyRow, Reply, Value, check_client_key};
+use kontiki_types::{DATABASES, LogTime, key_in};
 
 use crate::bulk::{Filling, runtime, show};
 use crate::cli::ImportArgs;
@@ -72,11 +72,12 @@ impl Found {
             self.leave_out(database, key, &format!("there are {DATABASES} databases"));
             return Vec::new();
         };
-        if split_key(key).0 != 0 || key.starts_with(&PAGE_MARK) {
-            self.leave_out(database, key, "keys that begin with these bytes are reserved");
+        if let Err(Reply::Error(line)) = check_client_key(key) {
+            let line = String::from_utf8_lossy(&line);
+            self.leave_out(database, key, line.trim_start_matches("ERR "));
             return Vec::new();
         }
-        if let Some(why) = KeyRow::misfit(&kept, value) {
+        if let Some(why) = KeyRow::misfit(key, value) {
             self.leave_out(database, key, &why);
             return Vec::new();
         }

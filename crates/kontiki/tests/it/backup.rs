@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use crate::cluster::{Client, Cluster, folder, until};
+use crate::cluster::{Client, Cluster, folder};
 use crate::form::{amount, figure, kontiki};
 
 /// Clients that write them, and look at them again.
@@ -201,9 +201,11 @@ fn a_store_with_users_is_restored_into_and_keys_are_replaced_or_mirrored_on_requ
     let mut client = store.client(0);
     client.text(&["ACL", "SETUSER", "app", "on", ">old", "~*", "+@all"]);
     client.text(&["SET", "key", "saved"]);
-    // The longest string does not fit into one log entry.
-    client.text(&["SETRANGE", "long", &(STRING_BYTES_MAX - 3).to_string(), "end"]);
-    client.text(&["EXPIRE", "long", "7200"]);
+    // The longest string does not fit into one log entry, and a database has a reserved prefix.
+    let mut other = store.client(0);
+    other.text(&["SELECT", "3"]);
+    other.text(&["SETRANGE", "long", &(STRING_BYTES_MAX - 3).to_string(), "end"]);
+    other.text(&["EXPIRE", "long", "7200"]);
     // An interrupted backup has left a file with the default mode.
     fs::write(dir.join("store.backup.partial"), "left").expect("a file");
     succeeded(&run(&["backup", "--addr", address], &[&backup]));
@@ -215,21 +217,20 @@ fn a_store_with_users_is_restored_into_and_keys_are_replaced_or_mirrored_on_requ
     client.text(&["ACL", "SETUSER", "app", "resetpass", ">new"]);
     client.text(&["FLUSHALL"]);
     succeeded(&restore(&[]));
-    assert_eq!(client.text(&["STRLEN", "long"]), STRING_BYTES_MAX.to_string());
-    assert_eq!(client.text(&["GETRANGE", "long", "-3", "-1"]), "end");
-    assert_ne!(client.text(&["TTL", "long"]), "-1");
-    until("the backup's users", || store.client(0).run(&["AUTH", "app", "old"]).ok());
+    assert_eq!(other.text(&["STRLEN", "long"]), STRING_BYTES_MAX.to_string());
+    assert_eq!(other.text(&["GETRANGE", "long", "-3", "-1"]), "end");
+    assert_ne!(other.text(&["TTL", "long"]), "-1");
+    assert!(store.client(0).run(&["AUTH", "app", "new"]).is_err(), "the backup's users count");
+    store.client(0).text(&["AUTH", "app", "old"]);
 
     client.text(&["DEL", "key"]);
     client.text(&["RPUSH", "key", "another type"]);
     client.text(&["SET", "later", "v"]);
-    let mut other = store.client(0);
-    other.text(&["SELECT", "3"]);
     other.text(&["HSET", "key", "field", "v"]);
     refused(&restore(&[]), "has 4 keys already");
     succeeded(&restore(&["--replace"]));
     assert_eq!(client.text(&["MGET", "key", "later"]), "saved\nv");
     assert!(succeeded(&restore(&["--mirror"])).starts_with("2 keys that did not come from"));
-    assert_eq!((client.text(&["DBSIZE"]), other.text(&["DBSIZE"])), ("2".into(), "0".into()));
+    assert_eq!((client.text(&["DBSIZE"]), other.text(&["DBSIZE"])), ("1".into(), "1".into()));
     assert_eq!(client.text(&["FCALL", "f", "0"]), "1", "the backup has no functions");
 }
