@@ -273,7 +273,7 @@ sections! {
         /// from it. The default is lower where half of the machine's memory, or of what the container
         /// may have, is less.
         memory: Size = mib(512), "\"512MiB\"";
-        /// What all keys of the store may take together, each group as much as it has of the slots; `0`: any number.
+        /// What all keys of the store may take together, in whichever groups they are; `0`: any number.
         /// `CONFIG SET maxmemory` changes it for all nodes, until they have all stopped.
         maxmemory: OrZero<Size> = OrZero(Size(0)), "\"0\"";
         /// What happens beyond `maxmemory`: `noeviction`, commands that need memory get `OOM`; `allkeys-lru`,
