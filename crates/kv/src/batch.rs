@@ -18,7 +18,7 @@ use crate::budget::SLOT_TABLE_STEPS;
 use crate::collection::pages::Home;
 use crate::events::Events;
 use crate::expiring::Expiring;
-use crate::expiry::ExpiryCursor;
+use crate::expiry_cursor::ExpiryCursor;
 use crate::joints::Joints;
 use crate::layout::{self, Header};
 use crate::ledger::{Ledger, Tables};

@@ -6,7 +6,6 @@
 //! collections that are over. Both are functions of the log alone, so that versions
 //! and key counts are the same on every replica.
 
-use bytes::Bytes;
 use kontiki_types::LogTime;
 
 use crate::batch::Batch;
@@ -28,32 +27,6 @@ const PAGES_PER_KEY: usize = 4;
 
 /// More pages than these would hold up the entries behind: collecting so many takes a millisecond or two.
 const PAGES_MAX: usize = 256;
-
-/// The resume position among due-index rows that have the same expiry.
-///
-/// Without it, each entry would step over the tombstones of all keys that expired at the same millisecond, which
-/// makes mass expiry quadratic in an LSM engine. It is only a cache: a scan from the start finds the same rows.
-///
-/// Invariant: the index has no row up to and including `deleted` with that row's generation and expiry.
-#[derive(Debug, Default)]
-pub(crate) struct ExpiryCursor {
-    deleted: Option<Bytes>,
-}
-
-impl ExpiryCursor {
-    /// Returns where to scan for the rows that start with `prefix`, a generation and an expiry.
-    pub(crate) fn resume(&self, prefix: Vec<u8>) -> Vec<u8> {
-        match &self.deleted {
-            Some(row) if row.starts_with(&prefix) => layout::behind(row),
-            _ => prefix,
-        }
-    }
-
-    /// Resets the cursor if `row` is inserted into the range that it skips.
-    pub(crate) fn note_insert(&mut self, row: &Bytes) {
-        self.deleted.take_if(|deleted| row <= deleted);
-    }
-}
 
 impl<S: Store> Batch<'_, S> {
     /// Deletes up to `most` keys that are due by the log time.

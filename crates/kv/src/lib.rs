@@ -43,6 +43,7 @@ mod elements;
 mod events;
 mod expiring;
 mod expiry;
+mod expiry_cursor;
 mod geo;
 mod hash;
 mod hyperloglog;

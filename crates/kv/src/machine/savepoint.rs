@@ -10,7 +10,7 @@ use super::Machine;
 use crate::batch::Batch;
 use crate::budget::{Budget, Scope, Usage};
 use crate::command::Write;
-use crate::expiry::ExpiryCursor;
+use crate::expiry_cursor::ExpiryCursor;
 use crate::tallies::Tallies;
 use crate::{MachineError, Reply, Store};
 
