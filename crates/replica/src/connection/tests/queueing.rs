@@ -81,8 +81,9 @@ fn watched_keys_are_bounded_and_quickly_found() {
     client.answer(0, Reply::Array(vec![Reply::Integer(1); 50_000]));
     assert_eq!(client.output(), "+OK\r\n");
     assert!(budget.used() > 50_000);
-    client.send(&format!("WATCH {}", "k".repeat(1 << 20)));
-    client.answer(1, Reply::Array(vec![Reply::Integer(1)]));
+    let long: Vec<String> = (0..20).map(|key| format!("{key}{}", "k".repeat(55_000))).collect();
+    client.send(&format!("WATCH {}", long.join(" ")));
+    client.answer(1, Reply::Array(vec![Reply::Integer(1); 20]));
     assert!(client.output().contains("entry-bytes-max"));
     client.send("UNWATCH");
     assert_eq!(budget.used(), 0);
