@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use crate::hash::hash64;
 use crate::{Reply, Value};
 
-/// Steps to visit one element of a collection: to compare it, or to look it up in another one.
+/// Steps to visit one element of a collection, for a comparison or a lookup.
 pub(crate) const ELEMENT_STEPS: u64 = 256;
 
 /// Visits that it takes to sort an element, or to insert it into a new collection.
@@ -101,8 +101,8 @@ impl Budget {
 pub(crate) enum Scope {
     /// A read outside the log.
     Query,
-    /// A write of one command. The values that it writes are free: they are no larger than its request
-    /// and the values that it reads.
+    /// A write of one command. Written values are free, being no larger than the request and
+    /// the values read.
     Command,
     /// A write of many commands or values.
     Transaction,

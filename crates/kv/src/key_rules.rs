@@ -30,7 +30,7 @@ pub fn check_client_key(key: &[u8]) -> Result<(), Reply> {
     check_key(key, KEY_BYTES_MAX)
 }
 
-/// Checks a key that a client wants to read, watch or delete, as the client spells it.
+/// Checks a key that a client wants to read or delete, as the client spells it.
 ///
 /// # Errors
 /// As [`check_client_key`], with the length that a stored key may have.

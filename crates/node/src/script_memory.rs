@@ -25,7 +25,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
 pub(crate) struct ScriptMemory {
     /// The limit of a batch of quick scripts. A script that exceeds it runs again as a slow one.
     pub(crate) quick_bytes_max: usize,
-    /// The limit of one slow script. It is less than the pool, so that others still run beside it.
+    /// The limit of one slow script: less than the pool, so that other scripts can still run.
     pub(crate) slow_bytes_max: usize,
     pool_bytes_max: usize,
     resident_bytes_max: u64,

@@ -531,8 +531,8 @@ impl Connection {
         let slot = keys.first().map(|key| Slot::of(key)).unwrap_or_default();
         // Who holds nothing yet may wait behind others, unless they wait for other slots.
         let is_one = keys.iter().all(|key| Slot::of(key) == slot);
-        // The key of a SWAPDB stands for its group. If it followed its slot to another group, that one would be
-        // locked twice, and this one not at all.
+        // The key of a SWAPDB stands for its group. Following its slot to another group would lock that group
+        // twice, and leave the first group unlocked.
         let may_follow_slot = joint.write.data::<SwapDb>().is_none();
         let to = match attempt.holders.is_empty() && is_one && may_follow_slot {
             true => Target::Slot(slot),
