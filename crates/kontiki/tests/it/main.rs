@@ -21,6 +21,7 @@ mod long_writes;
 mod maxmemory;
 mod mr;
 mod native;
+mod overload;
 mod pages;
 mod pipelines;
 mod redis_clients;

@@ -1,0 +1,139 @@
+//! Requests that once stopped every node: they are refused, and stores that they have stopped start again.
+
+use std::process::Command;
+
+use bytes::Bytes;
+use kontiki_client::blocking::Client as Native;
+use kontiki_client::{Compare, Op, Options, Version};
+
+use crate::cluster::{Client, Cluster, folder, until};
+use crate::form::kontiki;
+use crate::upgrade::Release;
+
+const USERS: &[u8] = b"\xffdb\xfe\xfd\x10users";
+
+/// Runs a transaction that sets `marker`, and then `command` for each number, which replaces `#`.
+fn exec(client: &mut Client, marker: &str, command: &[&str], times: usize) -> Result<(), String> {
+    client.text(&["MULTI"]);
+    client.text(&["SET", marker, "1"]);
+    for nth in 0..times {
+        let words: Vec<_> =
+            command.iter().map(|word| word.replace('#', &nth.to_string())).collect();
+        client.text(&words.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    client.run(&["EXEC"]).map(drop)
+}
+
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, String>, limit: &str) {
+    let error = result.expect_err("a refusal");
+    assert!(error.contains(limit), "{error}");
+}
+
+#[test]
+fn what_exceeds_a_budget_fails_as_a_whole_in_every_container() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    let mut client = cluster.client(0);
+    client.text(&["SETRANGE", "{a}big", "1048575", "x"]);
+    until("cluster version 3", || {
+        let refusal = exec(&mut client, "{a}probe", &["GET", "{a}big"], 200).err()?;
+        refusal.contains("nothing was written").then_some(())
+    });
+    client.text(&["DEL", "{a}probe"]);
+
+    // In one group, and across all three.
+    for marker in ["{a}marker", "{b}marker"] {
+        assert_refused(exec(&mut client, marker, &["GET", "{a}big"], 200), "command-bytes-max");
+        assert_refused(exec(&mut client, marker, &["COPY", "{a}big", "{a}#"], 200), "bytes-max");
+    }
+    let spread = exec(&mut client, "marker", &["SETRANGE", "key#", "1048575", "x"], 40);
+    assert_refused(spread, "transfer-bytes-max");
+    let script = "for i = 1, 200 do redis.pcall('COPY', KEYS[1], '{a}' .. i) end";
+    assert_refused(client.run(&["EVAL", script, "1", "{a}big"]), "command-bytes-max");
+    let script = "for _, key in ipairs(KEYS) do redis.call('SETRANGE', key, 5000000, 'x') end";
+    let keys = ["{a}1", "{a}2", "{b}1", "{b}2", "{c}1", "{c}2"];
+    let spread = client.run(&[&["EVAL", script, "6"], &keys[..]].concat());
+    assert_refused(spread, "transfer-bytes-max");
+    let operands = vec!["{a}big"; 20_000];
+    assert_refused(client.run(&[&["BITOP", "OR", "{b}to"], &operands[..]].concat()), "work-max");
+    assert_refused(client.run(&[&["MGET"], &operands[..]].concat()), "bytes-max");
+
+    // Nothing was written, and no key is left locked.
+    assert_eq!(client.text(&["DBSIZE"]), "1");
+    assert_eq!(client.text(&["MSET", "marker", "1", "key1", "1", "{b}1", "1", "{c}1", "1"]), "OK");
+}
+
+#[test]
+fn no_port_reaches_reserved_or_overlong_keys() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+    let mut client = cluster.client(0);
+    client.text(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]);
+    let script = r"return redis.call('GET', '\255db\254\253\16users')";
+    assert_refused(client.run(&["EVAL", script, "0"]), "reserved");
+    let long = "k".repeat(62_000);
+    let script = "return redis.call('SET', ARGV[1], 1)";
+    assert_refused(client.run(&["EVAL", script, "0", &long]), "limit of 60000");
+    assert_refused(client.run(&["WATCH", &long]), "limit of 60000");
+
+    let native = Native::connect([&cluster.nodes[0].grpc], Options::default()).expect("a client");
+    let (users, value) = (Bytes::from_static(USERS), Bytes::from_static(b"x"));
+    let set = |key: &Bytes| Op::Set { key: key.clone(), value: value.clone() };
+    let compare = Compare { key: users.clone(), version: Version::ABSENT };
+    let refusals = [
+        native.get(users.clone()).err(),
+        native.set(users.clone(), value.clone()).err(),
+        native.delete(users.clone()).err(),
+        native.batch([set(&users)]).err(),
+        native.transaction([compare], [set(&value)]).err(),
+    ];
+    for refusal in refusals {
+        assert!(refusal.expect("a refusal").to_string().contains("reserved"));
+    }
+    assert!(native.batch([set(&long.into())]).is_err());
+    assert_eq!(client.text(&["AUTH", "app", "secret"]), "OK");
+}
+
+#[test]
+fn a_store_that_the_last_release_left_in_a_crash_loop_starts_with_all_its_data() {
+    let Some(released) = Release::Second.program() else { return };
+    let (_root, dir) = folder();
+    let data = dir.join("data");
+    let (overlong, fatal) = ("k".repeat(62_000), "k".repeat(70_000));
+    let script =
+        "redis.call('INCR', '{a}runs'); return redis.call('SET', '{a}' .. ARGV[1], 'kept')";
+
+    let cluster = Cluster::by(Command::new(released), 1, &data, &dir, 1);
+    let mut client = cluster.client(0);
+    assert_eq!(client.text(&["EVAL", script, "0", &overlong]), "OK");
+    assert!(!matches!(client.try_run(&["EVAL", script, "0", &fatal]), Ok(Ok(_))));
+    drop(cluster);
+
+    let has_data = |cluster: &Cluster| {
+        let mut client = cluster.client(0);
+        assert_eq!(client.text(&["GET", "{a}runs"]), "1");
+        let read = "return redis.call('GET', '{a}' .. ARGV[1])";
+        assert_eq!(client.text(&["EVAL", read, "0", &overlong]), "kept");
+        assert_eq!(client.text(&["DBSIZE"]), "2");
+    };
+    let cluster = Cluster::of_nodes(1, &data, &dir, 1);
+    has_data(&cluster);
+
+    let (backup, restored) = (dir.join("backup"), dir.join("restored"));
+    let run = |command: &mut Command| {
+        let output = command.output().expect("it runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    };
+    run(Command::new(kontiki())
+        .arg("backup")
+        .arg(&backup)
+        .args(["--addr", &cluster.nodes[0].grpc]));
+    let mut restore = Command::new(kontiki());
+    run(restore
+        .arg("restore")
+        .arg(&backup)
+        .args(["--nodes", "1", "--groups", "1", "--dir"])
+        .arg(&restored));
+    has_data(&Cluster::of_nodes(1, &restored, &dir, 1));
+}
