@@ -70,6 +70,7 @@ impl Native {
     }
 
     pub(crate) async fn read(&self, read: Read) -> Result<Reply, Status> {
+        self.0.await_topology().await.map_err(told)?;
         self.ask(self.place_of(&read)?, Ask::Read(read)).await
     }
 
@@ -113,6 +114,7 @@ impl Native {
         if session.seq == 0 || session.low > session.seq {
             return Err(invalid("seq must be at least 1 and low at most seq"));
         }
+        self.0.await_topology().await.map_err(told)?;
         let laggard = self.0.atlas().laggard;
         if let Some(refusal) = laggard.and_then(|laggard| laggard.refusal(write.level())) {
             return Err(invalid(&refusal));
@@ -288,6 +290,7 @@ impl Kv for Native {
         &self,
         request: tonic::Request<proto::CommandRequest>,
     ) -> Answered<proto::CommandResponse> {
+        self.0.await_topology().await.map_err(told)?;
         self.carry_out(request.into_inner()).await.map(Response::new)
     }
 
@@ -320,10 +323,12 @@ impl Kv for Native {
         &self,
         request: tonic::Request<proto::OpenViewRequest>,
     ) -> Answered<proto::OpenViewResponse> {
+        self.0.await_topology().await.map_err(told)?;
         self.view_of(request.into_inner()).await.map(Response::new)
     }
 
     async fn rest(&self, _request: tonic::Request<proto::RestRequest>) -> Answered<proto::Resting> {
+        self.0.await_topology().await.map_err(told)?;
         self.rest_all().await.map(Response::new)
     }
 
