@@ -25,7 +25,7 @@ use crate::MachineError;
 use crate::bytes_in::{BadBytes, Cursor, put_varint};
 use crate::clients::{CLIENT_PAGES, Client, Clients, Record};
 use crate::layout::{self, FORMAT};
-use crate::overlay::{Overlay, Rows};
+use crate::overlay::{Overlay, Rows, each_row};
 use crate::slots::{SLOT_PAGES, SLOTS_PER_PAGE, SlotState, Slots};
 
 /// Below this many bytes of deltas no page is rewritten: reading them back takes a fraction of a
@@ -341,13 +341,15 @@ pub(crate) fn free_reply(client: ClientId, record: &Record, overlay: &mut Overla
 
 fn read_pages(rows: &impl Rows, tables: &mut Tables) -> Result<Vec<Page>, MachineError> {
     let mut pages = vec![Page::default(); PAGES];
-    for (number, page) in pages.iter_mut().enumerate() {
-        let key = page_key(number);
-        let found = rows.range(&key, &layout::behind(&key), 1)?;
-        if let [(_, row)] = found.as_slice() {
-            page.upto = read_page(&row.to_bytes(), number, tables)?;
+    // One scan instead of a seek for each page: a seek decompresses the block that it lands in, and
+    // that block may hold a value of megabytes.
+    let (from, to) = (page_key(0).to_vec(), layout::behind(&page_key(PAGES - 1)));
+    each_row(rows, from, &to, |key, row| {
+        if let Some(number) = (0..PAGES).find(|number| page_key(*number) == key[..]) {
+            pages[number].upto = read_page(row, number, tables)?;
         }
-    }
+        Ok(())
+    })?;
     Ok(pages)
 }
 
