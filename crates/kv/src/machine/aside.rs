@@ -158,12 +158,17 @@ struct Values {
     found: BTreeMap<Bytes, Option<Record>>,
     now: LogTime,
     damage: RefCell<Option<BadBytes>>,
-    usage: Usage,
+    usage: Box<Usage>,
 }
 
 impl Values {
     fn new(found: BTreeMap<Bytes, Option<Record>>, now: LogTime, budget: Budget) -> Self {
-        Self { found, now, damage: RefCell::default(), usage: Usage::new(budget, Scope::Query) }
+        Self {
+            found,
+            now,
+            damage: RefCell::default(),
+            usage: Box::new(Usage::new(budget, Scope::Query)),
+        }
     }
 }
 
