@@ -4,11 +4,10 @@
 //! since only there a reserved prefix can be told from one of ours. Replicas check the stored form at
 //! apply, so that no entry can hand the state engine a key that it cannot hold.
 
-use kontiki_types::{Level, is_reserved, split_key};
+use bytes::Bytes;
+use kontiki_types::is_reserved;
 
 use crate::Reply;
-use crate::command::{Write, error};
-use crate::page_key::PageKey;
 
 /// The longest key that a client can create, without the prefix of its database.
 pub const KEY_BYTES_MAX: usize = 60_000;
@@ -20,7 +19,9 @@ pub const STORED_KEY_BYTES_MAX: usize = 65_000;
 /// The longest row key that releases of cluster version 2 could commit.
 pub(crate) const VERSION_2_ROW_KEY_BYTES_MAX: usize = 65_000;
 
-const RESERVED: &str = "ERR keys that begin with these bytes are reserved";
+/// The error for a key with a reserved prefix.
+pub(crate) const RESERVED: Reply =
+    Reply::Error(Bytes::from_static(b"ERR keys that begin with these bytes are reserved"));
 
 /// Checks a key that a client wants to create, as the client spells it.
 ///
@@ -40,7 +41,7 @@ pub fn check_existing_key(key: &[u8]) -> Result<(), Reply> {
 
 fn check_key(key: &[u8], bytes_max: usize) -> Result<(), Reply> {
     if is_reserved(key) {
-        return Err(error::fixed(RESERVED));
+        return Err(RESERVED);
     }
     if key.len() > bytes_max {
         let line =
@@ -48,21 +49,4 @@ fn check_key(key: &[u8], bytes_max: usize) -> Result<(), Reply> {
         return Err(Reply::Error(line.into()));
     }
     Ok(())
-}
-
-/// Returns the error for a logged write with a key that no replica may store.
-pub(crate) fn refusal_at_apply(write: &Write, level: Level) -> Option<Reply> {
-    // Earlier versions counted the prefix, and their logs must replay with the same effects.
-    let is_legacy = level < Level::THIRD;
-    let bytes_max = if is_legacy { KEY_BYTES_MAX } else { STORED_KEY_BYTES_MAX };
-    let (mut longest, mut is_of_page) = (0, false);
-    write.each_key(&mut |key| {
-        longest = longest.max(if is_legacy { key.len() } else { split_key(key).1.len() });
-        is_of_page |= PageKey::is_one(key);
-    });
-    if longest > bytes_max {
-        let line = format!("ERR a key of {longest} bytes is longer than {KEY_BYTES_MAX}");
-        return Some(Reply::Error(line.into()));
-    }
-    is_of_page.then(|| error::fixed(RESERVED))
 }

@@ -128,10 +128,10 @@ impl<S: Store> Machine<S> {
         if let Some(refusal) = usage.refusal() {
             return Ok(Asked::Answer(QueryAnswer::Reply(refusal)));
         }
-        let values = Values::new(found, view.now(), self.read_budget);
+        let mut values = Values::new(found, view.now(), self.read_budget);
         let is_long = bytes >= long_from && !read.is_short(&values);
         // The estimate is not charged to the command.
-        let values = Values { usage: Usage::new(self.read_budget, Scope::Query), ..values };
+        *values.usage = Usage::new(self.read_budget, Scope::Query);
         if is_long {
             // The pages that were not read yet may have changed when it comes to them.
             values.found.values().flatten().for_each(|record| record.value.read_all());

@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 use kontiki_types::plant::{Plant, planted};
-use kontiki_types::{ClientId, Index, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, Index, Level, LogTime, Seq, Slot, split_key};
 
 use super::Machine;
 use crate::budget::Budget;
 use crate::clients::{Kept, RETRY_WINDOW_MAX_MS, Record};
 use crate::command::Write;
 use crate::hash::hash64;
-use crate::key_rules::refusal_at_apply;
+use crate::key_rules::{KEY_BYTES_MAX, RESERVED, STORED_KEY_BYTES_MAX};
 use crate::ledger::free_reply;
 use crate::overlay::Merged;
+use crate::page_key::PageKey;
 use crate::steward::{Closed, first_closed};
 use crate::{BadBytes, Gate, MachineError, Reply, Store, Verdict, WriteRequest, layout};
 
@@ -211,3 +212,20 @@ fn decode_command(index: Index, command: &Bytes) -> Result<Write, MachineError> 
 
 /// A larger reply takes the scratch buffer along, instead of being copied out of it.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
+
+/// Returns the error for a logged write with a key that no replica may store.
+fn refusal_at_apply(write: &Write, level: Level) -> Option<Reply> {
+    // Earlier versions counted the prefix, and their logs must replay with the same effects.
+    let is_legacy = level < Level::THIRD;
+    let bytes_max = if is_legacy { KEY_BYTES_MAX } else { STORED_KEY_BYTES_MAX };
+    let (mut longest, mut is_of_page) = (0, false);
+    write.each_key(&mut |key| {
+        longest = longest.max(if is_legacy { key.len() } else { split_key(key).1.len() });
+        is_of_page |= PageKey::is_one(key);
+    });
+    if longest > bytes_max {
+        let line = format!("ERR a key of {longest} bytes is longer than {KEY_BYTES_MAX}");
+        return Some(Reply::Error(line.into()));
+    }
+    is_of_page.then_some(RESERVED)
+}
