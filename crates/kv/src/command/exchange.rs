@@ -9,7 +9,7 @@
 //! has yet to hear of the decision.
 
 use bytes::Bytes;
-use kontiki_types::{SLOTS, Slot, key_in, split_key};
+use kontiki_types::{Level, SLOTS, Slot, is_reserved, key_in, split_key};
 
 use super::codec::fields;
 use super::error;
@@ -97,12 +97,14 @@ impl Share {
         if one == other {
             return;
         }
+        // Earlier versions stored reserved names in other databases. In database 0 they would alias system keys.
+        let stays = |key: &Bytes| state.level() >= Level::THIRD && is_reserved(split_key(key).1);
         let keys_of = |database| {
             within(state, database, |state| {
                 let mut keys = Vec::new();
                 for &(first, last) in &self.slots {
                     list(state, first, last, &mut |key| {
-                        keys.push(key);
+                        keys.extend(Some(key).filter(|key| !stays(key)));
                         true
                     });
                 }
