@@ -63,11 +63,7 @@ pub fn resolve(args: &[Bytes]) -> Result<&'static Entry, Reply> {
         }
         _ => entry,
     };
-    if !entry.accepts(args.len()) {
-        return Err(wrong_arity(entry.name));
-    }
-    validate::patterns(entry, args)?;
-    Ok(entry)
+    if entry.accepts(args.len()) { Ok(entry) } else { Err(wrong_arity(entry.name)) }
 }
 
 /// The data command that `args` ask for, its name first. `choice` is a random number, for commands

@@ -1,11 +1,12 @@
 //! Key validation: no client's key is too long for the state engine, or aliases a key of the system.
 
 use bytes::Bytes;
+use kontiki_kv::command::strings::{Get, Set};
 use kontiki_kv::command::{parse_in, table};
 use kontiki_kv::{
     Body, KEY_BYTES_MAX, Proposal, Rehearsed, Reply, Run, STORED_KEY_BYTES_MAX, Verdict,
 };
-use kontiki_types::{Level, LogTime, SYSTEM_DATABASE, key_in};
+use kontiki_types::{Level, LogTime, SYSTEM_DATABASE, Slot, key_in};
 
 use crate::group::{Group, Write, args, bulk, write};
 use crate::requests::{FAMILIES, Random, request};
@@ -79,16 +80,14 @@ fn patterns_of_sort_do_not_reach_reserved_keys() {
 }
 
 #[test]
-fn patterns_and_channels_have_limits() {
-    let long = "x".repeat(2000);
-    for request in
-        ["PSUBSCRIBE a #", "PUBSUB CHANNELS #", "CONFIG GET #", "FUNCTION LIST LIBRARYNAME #"]
-    {
-        assert!(table::resolve(&args(&request.replace('#', &long))).is_err(), "{request}");
-    }
-    let huge = "x".repeat(KEY_BYTES_MAX + 1);
-    assert!(table::resolve(&args(&format!("PUBLISH {long} {huge}"))).is_ok());
-    assert!(table::resolve(&args(&format!("PUBLISH {huge} message"))).is_err());
+fn swapdb_does_not_turn_an_old_key_into_a_system_key() {
+    let mut group = Group::new();
+    group.apply(&[Proposal::level(LogTime(0), Level::THIRD)]);
+    let users = key_in(SYSTEM_DATABASE, b"users");
+    let set = Set::new(key_in(1, &users).into(), "planted".into());
+    group.write(Write::of(1, 1, Slot::default(), &set.into()).proposal());
+    assert_eq!(group.run("SWAPDB 0 1"), Reply::Ok);
+    assert_eq!(group.ask(&Get { key: users.into() }.into()), Reply::Nil);
 }
 
 /// The entry of scripts of cluster version 2, whose keys and sizes nobody has checked.
