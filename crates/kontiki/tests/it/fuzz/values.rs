@@ -231,7 +231,7 @@ fn key(context: Context, is_extreme: bool, random: &mut Random) -> Bytes {
         }
         2 => key_in(SYSTEM_DATABASE, &one_of(random, &["users", "functions"])).into(),
         3 => key_in(1, format!("secret:{kind}0").as_bytes()).into(),
-        4 => Bytes::from_static(*pick(
+        4 => Bytes::from_static(pick::<&[u8]>(
             random,
             &[&b""[..], b"own:{}", b"own:\r\n\0", b"\xffdb\xfe\xfd", b"\xffdb\xfe\xfd\0"],
         )),
