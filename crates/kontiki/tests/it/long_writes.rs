@@ -67,7 +67,7 @@ fn databases_of_all_groups_change_places_at_one_moment() {
     let mut client = cluster.client(others[0]);
     assert_eq!(client.text(&["DBSIZE"]), "30");
     let refusal = client.run(&["EVAL", "return redis.call('SWAPDB', 0, 1)", "0"]);
-    assert!(refusal.expect_err("a part of the slots").contains("SWAPDB needs all slots"));
+    assert!(refusal.expect_err("a part of the slots").contains("cannot be called from a script"));
 }
 
 /// The state of a group is lent to another thread for each of these writes.

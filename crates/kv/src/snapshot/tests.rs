@@ -84,7 +84,7 @@ fn a_snapshot_of_another_version_names_both() {
     assert_eq!(bad[place], crate::layout::FORMAT);
     bad[place] = 7;
     let error = import(&bad).unwrap_err().to_string();
-    assert!(error.contains("version 7") && error.contains("knows 2"), "{error}");
+    assert!(error.contains("version 7") && error.contains("knows 3"), "{error}");
 }
 
 #[test]
