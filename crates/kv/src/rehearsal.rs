@@ -142,13 +142,20 @@ pub fn rehearse(
     writes: &[Bytes],
 ) -> (Option<Entry>, Vec<Result<Vec<Said>, Spoiled>>) {
     let mut rehearsal = Rehearsal::new(base, interpreter, now);
-    let mut left = bytes_max;
+    let (mut left, mut spoiled) = (bytes_max, BTreeMap::new());
     let fates = writes.iter().map(|write| {
         let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(write) else {
             return Ok(Vec::new());
         };
         let Ok(write) = Write::decode(&request.command) else { return Ok(Vec::new()) };
-        let bytes = rehearsal.rehearse(&request, &write, left)?;
+        // A write that must follow a spoiled one would be sent back at apply, and void the whole entry.
+        let result = match request.after.and_then(|after| spoiled.get(&(request.client, after))) {
+            Some(why) => Err(*why),
+            None => rehearsal.rehearse(&request, &write, left),
+        };
+        let bytes = result.inspect_err(|why| {
+            spoiled.insert((request.client, request.seq), *why);
+        })?;
         left = left.saturating_sub(bytes);
         Ok(std::mem::take(&mut rehearsal.said))
     });

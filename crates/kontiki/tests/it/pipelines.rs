@@ -196,6 +196,23 @@ fn writes_on_many_slots_follow_each_other_though_the_leader_is_killed() {
     });
 }
 
+#[test]
+fn a_slow_script_keeps_its_place_in_a_pipeline_of_quick_ones() {
+    const SCRIPT: &str = "for _ = 1, ARGV[1] do end return redis.call('INCR', KEYS[1])";
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 1);
+    let follower = &cluster.nodes[(cluster.leader(0, 1) + 1) % 3].resp;
+    let command = |number: usize| {
+        let turns = if number % 1000 == 100 { "8000000" } else { "0" };
+        ["EVAL", SCRIPT, "1", "n", turns].map(|word| word.as_bytes().to_vec()).to_vec()
+    };
+    let commands: Vec<_> = (0..3000).map(command).collect();
+    let port = follower.rsplit(':').next().expect("a port");
+    for (count, reply) in (1..).zip(replies_to(port, &commands)) {
+        assert_eq!(reply, format!(":{count}\r\n"));
+    }
+}
+
 /// Reads of large values are carried out aside, where nobody waits for them to end.
 #[test]
 fn large_replies_that_nobody_reads_are_not_made() {

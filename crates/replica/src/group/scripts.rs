@@ -9,7 +9,7 @@
 //! that arrive meanwhile are proposed right behind it.
 //!
 //! A script that takes long leaves its batch, and runs alone beside all others. If other writes keep changing
-//! its keys, it becomes urgent, too, but only for a limited time.
+//! its keys, it becomes urgent, too, but only for a limited time. The later writes of its connection wait for it.
 //!
 //! Nothing here need outlive the leader's term: the node that a write came to gives it to the next one.
 
@@ -114,16 +114,32 @@ impl Scripts {
     }
 }
 
-/// The next writes of a queue that make a batch.
-fn take_batch(queue: &mut VecDeque<Taken>, batch: &mut Vec<Taken>) {
+impl Taken {
+    /// Returns the write that this one must follow.
+    fn predecessor(&self) -> Option<Id> {
+        Proposal::after(&self.proposal).map(|after| (self.id.0, after))
+    }
+}
+
+/// Moves the next writes of a queue into a batch. A write whose predecessor is `unfinished` and not in the
+/// batch keeps its place in the queue.
+fn take_batch(queue: &mut VecDeque<Taken>, batch: &mut Vec<Taken>, unfinished: &BTreeSet<Id>) {
     let mut bytes: usize = batch.iter().map(|taken| taken.proposal.len()).sum();
-    while let Some(next) = queue.front() {
+    let mut blocked = Vec::new();
+    while let Some(next) = queue.pop_front() {
+        let is_in_batch = |id: &Id| batch.iter().rev().any(|taken| taken.id == *id);
+        if next.predecessor().is_some_and(|id| unfinished.contains(&id) && !is_in_batch(&id)) {
+            blocked.push(next);
+            continue;
+        }
         bytes += next.proposal.len();
         if batch.len() >= BATCH_MAX || bytes > BATCH_BYTES_MAX && !batch.is_empty() {
+            queue.push_front(next);
             break;
         }
-        batch.extend(queue.pop_front());
+        batch.push(next);
     }
+    blocked.into_iter().rev().for_each(|taken| queue.push_front(taken));
 }
 
 impl Group {
@@ -165,8 +181,9 @@ impl Group {
         let is_urgent = !scripts.urgent.is_empty();
         if is_free && (!is_urgent || self.applied.index >= self.raft.last().index) {
             let mut writes = Vec::new();
-            take_batch(&mut scripts.urgent, &mut writes);
-            take_batch(&mut scripts.waiting, &mut writes);
+            // Urgent writes hold up all others, so they never wait.
+            take_batch(&mut scripts.urgent, &mut writes, &BTreeSet::new());
+            take_batch(&mut scripts.waiting, &mut writes, &scripts.known);
             let pace = if is_urgent { Pace::Urgent } else { Pace::Quick };
             self.begin_batch(writes, pace, node);
         }
@@ -211,6 +228,7 @@ impl Group {
         let Batch { pace, writes, was_full, .. } = batch;
         let mut carried_out = Vec::new();
         let mut side_effects = Vec::new();
+        let (mut put_off, mut successors) = (BTreeSet::new(), Vec::new());
         if !trace.is_empty() {
             side_effects.push(Effect::Traced(Box::new(trace)));
         }
@@ -222,11 +240,16 @@ impl Group {
                 }
                 Err(Spoiled::Slow) => {
                     taken.tries = 0;
-                    self.scripts.slow.push_back(taken);
+                    put_off.insert(taken.id);
+                    match taken.predecessor().is_some_and(|id| put_off.contains(&id)) {
+                        true => successors.push(taken),
+                        false => self.scripts.slow.push_back(taken),
+                    }
                 }
                 Err(Spoiled::Stale | Spoiled::NotAlone) => self.scripts.again([taken], pace),
             }
         }
+        successors.into_iter().rev().for_each(|taken| self.scripts.waiting.push_front(taken));
         if let Some(entry) = rehearsal.entry {
             // A rehearsal that knows of a full store refuses single commands instead.
             let has_memory = !entry.needs_memory || !was_full;
