@@ -5,7 +5,7 @@ use kontiki_types::plant::{Plant, planted};
 use kontiki_types::{ClientId, Index, Level, LogTime, Seq, Slot, split_key};
 
 use super::Machine;
-use crate::budget::Budget;
+use crate::budget::{Budget, weight};
 use crate::clients::{Kept, RETRY_WINDOW_MAX_MS, Record};
 use crate::command::Write;
 use crate::hash::hash64;
@@ -63,6 +63,10 @@ impl<S: Store> Machine<S> {
         let digest = hash64(0, &request.command);
         let (refusal, rose) = self.admit(id, &request, digest, false)?;
         if let Some(verdict) = refusal {
+            // A retried pipeline recalls all its replies, which must not pile up in one batch.
+            if let Verdict::Done(reply) = &verdict {
+                self.effort = self.effort.saturating_add(weight(reply));
+            }
             if rose {
                 self.ledger.low(id, request.low, now);
             }

@@ -380,3 +380,14 @@ fn a_huge_entry_without_a_budget_is_committed_in_parts_and_survives_a_crash() {
         assert_eq!(group.rows(), 29, "the checkpoint is gone");
     }
 }
+
+#[test]
+fn a_batch_ends_once_the_replies_that_it_recalls_are_large() {
+    let mut group = Group::new();
+    group.run("SETRANGE k 4194303 x");
+    let write = payload(1, &crate::group::write("GETEX k PERSIST"), Logged::Standard);
+    let copies: Vec<_> =
+        (2..22).map(|index| (LogId::new(Term(1), Index(index)), Some(write.clone()))).collect();
+    group.machine.apply(&copies[..1], &mut Vec::new()).unwrap();
+    assert_eq!(group.machine.apply_prefix(&copies[1..], &mut Vec::new()).unwrap(), 4);
+}
