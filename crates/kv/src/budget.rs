@@ -28,11 +28,17 @@ pub(crate) const ELEMENT_STEPS: u64 = 256;
 /// Visits that it takes to sort an element, or to insert it into a new collection.
 pub(crate) const STORE_PASSES: usize = 4;
 
+/// Steps to build one byte of a new collection.
+const BUILD_STEPS_PER_BYTE: u64 = 8;
+
 /// Steps to go through the table of all slots.
 pub(crate) const SLOT_TABLE_STEPS: u64 = 1 << 16;
 
 /// Bytes that are copied in one step.
 const BYTES_PER_STEP: u64 = 16;
+
+/// Beyond this size a copy is several times slower per byte: it misses the caches and faults in pages.
+const CACHED_BYTES: u64 = 1 << 20;
 
 /// Steps that each command adds to the budget: the size of the entry bounds that much work already.
 const COMMAND_STEPS: u64 = 8 << 10;
@@ -365,18 +371,25 @@ impl<'a> Meter<'a> {
         }
         add(&usage.written, bytes as u64);
         // The error stays with the usage, and ends the transaction after this command.
-        drop(self.work(bytes as u64 / BYTES_PER_STEP));
+        let bytes = bytes as u64;
+        drop(self.work(bytes / BYTES_PER_STEP + bytes.saturating_sub(CACHED_BYTES) / 4));
     }
 
-    /// Charges a collection that is about to be written whole.
-    pub(crate) fn copy(self, value: &Value) -> Result<(), Reply> {
+    /// Charges a collection that is about to be written whole under `key`.
+    pub(crate) fn copy(self, key: &[u8], value: &Value) -> Result<(), Reply> {
         let Some(usage) = self.charged().filter(|usage| usage.scope == Scope::Transaction) else {
             return Ok(());
         };
-        if !matches!(value, Value::String(_)) {
-            add(&usage.written, logical_bytes(value));
-        }
-        usage.check()
+        let bytes = match value {
+            Value::String(_) => return Ok(()),
+            // Short elements take many times their size in a tree.
+            Value::Held(tree) if tree.bytes() > INLINE_BYTES => {
+                tree.bytes().max(tree.weight() / 2) as u64
+            }
+            value => logical_bytes(value),
+        };
+        add(&usage.written, bytes);
+        self.scan(key, bytes.saturating_mul(BUILD_STEPS_PER_BYTE))
     }
 
     /// Checks the bytes that a cross-group transaction has to send to other groups.

@@ -40,7 +40,7 @@ impl WriteCommand for Copy {
         if !replace && state.get(to).is_some() {
             return Ok(Reply::Integer(0));
         }
-        state.meter().copy(&record.value)?;
+        state.meter().copy(to, &record.value)?;
         put_anew(state, to, record);
         state.tell(EventClass::Generic, "copy_to", to);
         Ok(Reply::Integer(1))
@@ -108,7 +108,7 @@ impl WriteCommand for Move {
         let Self { from, to } = self;
         let record = state.get(from).filter(|_| state.get(to).is_none());
         let Some(record) = record else { return Ok(Reply::Integer(0)) };
-        state.meter().copy(&record.value)?;
+        state.meter().copy(to, &record.value)?;
         state.remove(from);
         state.put_value(to, record.value, record.expires);
         state.tell(EventClass::Generic, "move_from", from);
@@ -257,7 +257,7 @@ impl WriteCommand for Rename {
             return Ok(Reply::Integer(0));
         }
         if from != to {
-            state.meter().copy(&record.value)?;
+            state.meter().copy(to, &record.value)?;
             state.remove(from);
             put_anew(state, to, record);
             state.tell(EventClass::Generic, "rename_from", from);

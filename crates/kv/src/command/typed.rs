@@ -100,7 +100,7 @@ pub(super) fn store<C: Typed>(
     value: &C,
 ) -> Result<(), Reply> {
     fits(value)?;
-    state.meter().copy(&Value::of(value))?;
+    state.meter().copy(key, &Value::of(value))?;
     keep(state, key, value, None);
     Ok(())
 }
