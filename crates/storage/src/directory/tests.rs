@@ -79,9 +79,9 @@ fn a_second_process_is_refused() {
 #[test]
 fn an_unknown_version_is_refused_and_both_are_named() {
     let disk = formatted();
-    smallfile::write(&disk, path(), NAME, &["kontiki-directory 3".into()]).unwrap();
+    smallfile::write(&disk, path(), NAME, &["kontiki-directory 9".into()]).unwrap();
     let said = open(&disk).err().unwrap().to_string();
-    let text = "/data/n1 has directory format version 3; this program reads versions up to 2";
+    let text = "/data/n1 has directory format version 9; this program reads versions up to 3";
     assert_eq!(said.lines().next(), Some(text));
 }
 
@@ -99,7 +99,7 @@ fn a_level_is_the_version_and_never_falls() {
     directory.raise_level(Level::FIRST).unwrap();
     drop(directory);
     let disk = disk.crash(Crash::LoseAll);
-    assert_eq!(first_line(&disk), "kontiki-directory 2");
+    assert_eq!(first_line(&disk), "kontiki-directory 3");
     assert_eq!(open(&disk).unwrap().level(), Level::NEWEST);
 }
 

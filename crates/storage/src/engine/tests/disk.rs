@@ -214,9 +214,9 @@ fn a_key_too_long_for_the_tables_is_refused() {
     let directory = tempfile::tempdir().unwrap();
     let mut engine = open(directory.path()).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
-    let mut batch = changed(&[put(&"k".repeat(65_001), "v")]);
+    let mut batch = changed(&[put(&"k".repeat(65_501), "v")]);
     assert!(store.commit(&mut batch, at(1)).is_err());
-    let mut batch = changed(&[put(&"k".repeat(65_000), "v")]);
+    let mut batch = changed(&[put(&"k".repeat(65_500), "v")]);
     store.commit(&mut batch, at(1)).unwrap();
     store.persister().persist().unwrap();
 }
