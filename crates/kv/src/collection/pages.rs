@@ -54,7 +54,7 @@ pub(crate) trait Stored: Part + Debug + Send + Sync + 'static {
 
 /// The page of a node: its number, 0 if it has none yet, and whether the node has changed since the page was written.
 ///
-/// Set while others read the same node, so it is atomic; whoever writes pages is alone.
+/// Set while others read the same node, so it is atomic. Only an unshared node's marks may change their value.
 #[derive(Debug)]
 pub(super) struct Mark(AtomicU64);
 
@@ -177,6 +177,18 @@ impl<T> Child<T> {
 }
 
 impl<T: Stored> Child<T> {
+    /// Takes sole ownership of the nodes that hold a changed mark. Writing clears those marks, and another
+    /// copy of the tree would otherwise take its own unwritten pages for written: the source of a COPY, or
+    /// the value that a rollback restores.
+    fn unshare_changed(&mut self) {
+        if self.mark.is_changed()
+            && matches!(&**self.node.get(), Node::Inner(_))
+            && let Node::Inner(children) = self.node.own()
+        {
+            children.iter_mut().for_each(Self::unshare_changed);
+        }
+    }
+
     /// Writes what has changed from here on down, the lowest first: a node names the pages of those below it.
     fn write(&self, all: bool, next: &mut u64, put: &mut dyn FnMut(PageChange)) {
         if !all && !self.mark.is_changed() {
@@ -225,6 +237,7 @@ impl<T: Stored> Paged for Tree<T> {
             }
             put(PageChange { page, node: None, is_new: false });
         }
+        self.root.unshare_changed();
         self.root.write(false, &mut self.next_page, put);
     }
 
@@ -236,6 +249,7 @@ impl<T: Stored> Paged for Tree<T> {
         self.gone.clear();
         self.has_new = false;
         self.next_page = self.root.top_page() + 1;
+        self.root.unshare_changed();
         self.root.write(true, &mut self.next_page, put);
     }
 

@@ -391,3 +391,17 @@ fn a_batch_ends_once_the_replies_that_it_recalls_are_large() {
     group.machine.apply(&copies[..1], &mut Vec::new()).unwrap();
     assert_eq!(group.machine.apply_prefix(&copies[1..], &mut Vec::new()).unwrap(), 4);
 }
+
+/// The pages of an in-place update are written late, and the copy of a tree shares its nodes.
+#[test]
+fn unwritten_pages_survive_a_copy_and_a_rollback() {
+    let oversized = (0..20).map(|nth| parsed(&format!("SETRANGE new{nth} 65535 x")));
+    let rolled_back = exec([parsed("DEL set")].into_iter().chain(oversized));
+    for second in [exec([parsed("COPY set copy")]), rolled_back] {
+        let mut group = filled();
+        apply(&mut group, &[crate::group::write("SADD set one more"), second], Logged::Small);
+        assert_eq!(group.machine.dead_rows().unwrap(), 0);
+        group.machine = from_bytes(&group);
+        assert_eq!(group.query("SISMEMBER set more"), Reply::Integer(1));
+    }
+}
