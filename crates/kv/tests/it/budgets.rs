@@ -396,12 +396,13 @@ fn a_batch_ends_once_the_replies_that_it_recalls_are_large() {
 #[test]
 fn unwritten_pages_survive_a_copy_and_a_rollback() {
     let oversized = (0..20).map(|nth| parsed(&format!("SETRANGE new{nth} 65535 x")));
-    let rolled_back = exec([parsed("DEL set")].into_iter().chain(oversized));
-    for second in [exec([parsed("COPY set copy")]), rolled_back] {
-        let mut group = filled();
-        apply(&mut group, &[crate::group::write("SADD set one more"), second], Logged::Small);
-        assert_eq!(group.machine.dead_rows().unwrap(), 0);
+    let rolled_back = exec([parsed("DEL wide")].into_iter().chain(oversized));
+    for second in [exec([parsed("COPY wide copy")]), rolled_back] {
+        let mut group = Group::new();
+        group.run(&format!("RPUSH wide {}", words(300, |_| "x".repeat(100))));
+        // Replacing an element adds no page.
+        apply(&mut group, &[crate::group::write("LSET wide 150 new"), second], Logged::Small);
         group.machine = from_bytes(&group);
-        assert_eq!(group.query("SISMEMBER set more"), Reply::Integer(1));
+        assert_eq!(group.query("LINDEX wide 150"), bulk("new"));
     }
 }
