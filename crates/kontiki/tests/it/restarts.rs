@@ -30,11 +30,14 @@ impl Drop for Restarted {
     }
 }
 
-/// Sends a signal to a node, and waits until it has closed its HTTP port.
+/// Sends a signal to a node, and waits until it has closed its ports. A dying process closes them one by one,
+/// and resets a connection that it has accepted meanwhile.
 fn stop(cluster: &Cluster, place: usize, signal: &str) {
     let node = &cluster.nodes[place];
     assert!(Command::new("kill").args([signal, &node.pid]).status().expect("kill").success());
-    until("the node's end", || Client::try_new(&node.http).is_none().then_some(()));
+    for port in [&node.http, &node.resp] {
+        until("the node's end", || Client::try_new(port).is_none().then_some(()));
+    }
 }
 
 /// Connects as soon as the node's port is open.
