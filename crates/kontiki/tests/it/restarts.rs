@@ -30,8 +30,8 @@ impl Drop for Restarted {
     }
 }
 
-/// Sends a signal to a node, and waits until it has closed its ports. A dying process closes them one by one,
-/// and resets a connection that it has accepted meanwhile.
+/// Sends a signal to a node, and waits until both ports are closed. A dying process resets connections
+/// to a port that is still open.
 fn stop(cluster: &Cluster, place: usize, signal: &str) {
     let node = &cluster.nodes[place];
     assert!(Command::new("kill").args([signal, &node.pid]).status().expect("kill").success());
