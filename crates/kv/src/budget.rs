@@ -102,7 +102,7 @@ impl Budget {
     }
 }
 
-/// What a budget is spent on.
+/// The kind of request that a budget applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// A read outside the log.
@@ -124,7 +124,7 @@ enum Resource {
     Transfer,
 }
 
-/// What one key has been charged so far.
+/// The charges for one key.
 #[derive(Clone, Copy, Debug, Default)]
 struct KeyUsage {
     /// Steps of its longest scan.
@@ -133,7 +133,7 @@ struct KeyUsage {
     written: u64,
 }
 
-/// What one command or transaction has spent of its budget.
+/// The budget usage of one command or transaction.
 #[derive(Debug)]
 pub(crate) struct Usage {
     budget: Budget,

@@ -197,9 +197,9 @@ pub struct Rehearsal<'a> {
     /// The answer to the one at hand, of which nothing is to take effect.
     cancelled: Option<Reply>,
     runs: Vec<Run>,
-    /// What the current write has spent of its budget. Replicas repeat its commands without one.
+    /// The budget usage of the current write. Replicas repeat its commands without one.
     usage: Rc<Usage>,
-    /// What the earlier writes of the batch have spent.
+    /// The effort of the earlier writes of the batch.
     effort: u64,
     /// Bytes of the values in the read set.
     cached_bytes: Cell<usize>,
