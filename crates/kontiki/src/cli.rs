@@ -263,7 +263,7 @@ pub(crate) struct RestoreArgs {
     pub(crate) address: AddressArgs,
 }
 
-/// What `restore` and `import` do with a store that is not empty.
+/// The policy of `restore` and `import` for a store that is not empty.
 #[derive(Args, Debug)]
 pub(crate) struct OverwriteArgs {
     /// Fill a store that has keys: those of the same name are replaced, the others stay.

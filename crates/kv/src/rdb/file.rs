@@ -71,7 +71,7 @@ pub enum Record {
     Unsupported {
         /// The key.
         key: Bytes,
-        /// What its value is.
+        /// The type of its value.
         value: Unsupported,
     },
 }
