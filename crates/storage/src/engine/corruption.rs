@@ -21,18 +21,14 @@ use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::EngineError;
-use super::verify::{TABLES, TableFile, table_path};
+use super::layout::{CURRENT, CURRENT_BYTES, TABLES, manifest_path, table_path};
+use super::table_file::TableFile;
 
 /// How long to retry a read that fails for lack of file descriptors or memory. Clients are blocked
 /// meanwhile, but a node exit would cost them more.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(5);
-
-/// The file that points to the current manifest: version (8), the manifest's XXH3-128 (16),
-/// checksum kind (1).
-pub(super) const CURRENT: &str = "current";
-pub(super) const CURRENT_BYTES: usize = 25;
 
 /// A problem found in a state's files.
 #[derive(Debug)]
@@ -143,10 +139,6 @@ pub(super) fn manifest(tree: &Path) -> Result<Option<(u64, Vec<u8>)>, Flaw> {
         return Err(Flaw::Damaged(path, Some(0), detail));
     }
     Ok(Some((version, content)))
-}
-
-pub(super) fn manifest_path(tree: &Path, version: u64) -> PathBuf {
-    tree.join(format!("v{version}"))
 }
 
 /// Returns whether the tree has any tables. `CURRENT` is written before the first table, so it must

@@ -15,6 +15,9 @@
 //! Its applied position is written last, and makes that tree current. At startup, each group keeps
 //! its highest-numbered tree with an applied position, and the others are removed.
 
+mod meter;
+mod recovery;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -27,19 +30,23 @@ use kontiki_types::{GroupId, LogId};
 use kontiki_wal::disk::{Disk, RealDisk, RealLock};
 use lsm_tree::SeqNo;
 
+use self::recovery::{RecoveredTrees, choose_trees};
 use super::budget::Budget;
+use super::layout::tree_name;
 use super::memtable::layer::Layer;
 use super::memtable::overlay::{Batch, EngineCounters, EngineCounts, Overlay};
 use super::merge::{Merge, Source};
-use super::meter::EngineMeter;
-use super::open::{Damage, RecoveredTrees, TakenBack, choose_trees, tree_name};
 use super::sst::paced_io::written_out;
 use super::sst::reader::Reader;
 use super::sst::tables::{APPLIED, OPEN_FILES, ROW, Tables, Tree, Trees, encode_applied};
-use super::verify::{TableFile, table_files};
+use super::table_file::TableFile;
 use super::{
-    Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence, corruption, io_pause,
+    Compacted, Effort, Engine, EngineError, GroupStore, Persist, Presence, TakenBack, corruption,
+    io_pause,
 };
+
+pub use meter::{EngineMeter, EngineUsage};
+pub use recovery::Damage;
 
 /// Maximum row key length: the tree's limit of 65535 minus the prefix, rounded down. Large enough
 /// for every row of the longest user key.
@@ -73,15 +80,15 @@ impl Default for FjallConfig {
 pub struct FjallEngine {
     path: PathBuf,
     config: FjallConfig,
-    pub(super) trees: Arc<Trees>,
-    pub(super) groups: BTreeMap<GroupId, Tree>,
+    trees: Arc<Trees>,
+    groups: BTreeMap<GroupId, Tree>,
     installing: BTreeMap<GroupId, Tree>,
     /// The highest tree number. Numbers are not reused while the engine is open, so that a late
     /// write to a removed tree cannot reach its successor.
     last: u64,
-    pub(super) damaged: BTreeMap<GroupId, Damage>,
+    damaged: BTreeMap<GroupId, Damage>,
     /// States quarantined by earlier startups, and not yet rechecked.
-    pub(super) aside: BTreeMap<GroupId, Vec<PathBuf>>,
+    aside: BTreeMap<GroupId, Vec<PathBuf>>,
     budget: Arc<Budget<Shared>>,
     counters: Arc<EngineCounters>,
     /// The time until which commits skip flushing, because the disk was full.
@@ -263,12 +270,12 @@ impl FjallEngine {
         Ok(FjallStore { shared })
     }
 
-    pub(super) fn create(&mut self, group: GroupId) -> Tree {
+    fn create(&mut self, group: GroupId) -> Tree {
         self.last += 1;
         Tree::new(&self.trees, self.path.join(tree_name(group, self.last)), self.last)
     }
 
-    pub(super) fn remove(tree: Tree) -> Result<(), EngineError> {
+    fn remove(tree: Tree) -> Result<(), EngineError> {
         let path = tree.path.clone();
         tree.remove().map_err(io("remove", &path))
     }
@@ -284,7 +291,7 @@ impl Engine for FjallEngine {
     fn table_files(&self) -> Vec<(GroupId, TableFile)> {
         let files = |(group, tree): (&GroupId, &Tree)| {
             let group = *group;
-            table_files(tree, &tree.path).into_iter().map(move |file| (group, file))
+            tree.table_files().into_iter().map(move |file| (group, file))
         };
         self.groups.iter().flat_map(files).collect()
     }
@@ -360,12 +367,12 @@ impl Engine for FjallEngine {
 }
 
 impl Shared {
-    pub(super) fn overlay(&self) -> MutexGuard<'_, Overlay> {
+    fn overlay(&self) -> MutexGuard<'_, Overlay> {
         self.overlay.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns this group's share of the row cache.
-    pub(super) fn cache_limit(&self) -> usize {
+    fn cache_limit(&self) -> usize {
         self.budget.squeezed(self.cache_bytes) / self.budget.members()
     }
 
@@ -698,7 +705,7 @@ fn failed(action: &'static str, group: GroupId, error: &lsm_tree::Error) -> Engi
     EngineError::Failed { action, group, detail, full }
 }
 
-pub(super) fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
+fn io(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
     let path = path.to_path_buf();
     move |source| EngineError::Io { action, path, source }
 }

@@ -8,13 +8,13 @@
 mod budget;
 mod corruption;
 mod io_pause;
+mod layout;
 mod lsm;
 mod memory;
 pub(crate) mod memtable;
 mod merge;
-mod meter;
-mod open;
 pub(crate) mod sst;
+mod table_file;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -28,12 +28,14 @@ use kontiki_kv::Store;
 use kontiki_types::{GroupId, LogId};
 use kontiki_wal::disk::{hint, is_full};
 
-pub use lsm::{FjallConfig, FjallEngine, FjallPersister, FjallStore, FjallView};
+pub use lsm::{
+    Damage, EngineMeter, EngineUsage, FjallConfig, FjallEngine, FjallPersister, FjallStore,
+    FjallView,
+};
 pub use memory::{MemoryEngine, MemoryPersister, MemoryStore, MemoryView};
 pub use memtable::overlay::EngineCounts;
-pub use meter::{EngineMeter, EngineUsage};
-pub use open::{Damage, TakenBack};
-pub use verify::{GroupState, TableFile, link_states, verify_states};
+pub use table_file::TableFile;
+pub use verify::{GroupState, link_states, verify_states};
 
 /// A storage engine for the states of all groups on a node.
 pub trait Engine: Send + 'static {
@@ -194,6 +196,17 @@ pub enum Compacted {
     Held,
     /// No compaction is due until the next flush.
     Nothing,
+}
+
+/// The outcome of restoring a quarantined state.
+#[derive(Debug)]
+pub enum TakenBack {
+    /// The state was restored from this path.
+    Yes(PathBuf),
+    /// There is no quarantined state that is intact and matches the log.
+    No,
+    /// The state cannot be read at the moment, and stays quarantined.
+    Unreadable(EngineError),
 }
 
 /// A state engine error.

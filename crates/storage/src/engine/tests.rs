@@ -2,7 +2,7 @@
 
 mod disk;
 mod errors;
-mod finders;
+mod row_indexes;
 mod space;
 mod suite;
 

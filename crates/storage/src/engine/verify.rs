@@ -1,31 +1,20 @@
 //! Offline verification of states.
 //!
 //! `lsm-tree` deletes unknown files when it opens a tree, so it is given a directory of symbolic
-//! links and can only delete those. Each table file is verified against its whole-file checksum in
-//! the manifest. On a mismatch, the per-block checksums locate the corruption.
+//! links and can only delete those.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
-use std::os::unix::fs::{FileExt, symlink};
+use std::os::unix::fs::symlink;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kontiki_types::{GroupId, LogId};
-use lsm_tree::{AbstractTree, Table, TableId};
-use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::corruption::{self, Flaw};
-use super::open::parse_name;
-use super::sst::tables::{DAMAGED, OPEN_FILES, Tree, Trees};
-
-/// The read buffer size.
-const PIECE: usize = 1 << 20;
-pub(super) const TABLES: &str = "tables";
-/// The size of a block header: magic (4), type (1), XXH3-128 of the data (16), data length (4),
-/// uncompressed length (4), and the low 32 bits of the XXH3-128 of the preceding fields (4).
-const BLOCK_HEADER: usize = 33;
-const BLOCK_MAGIC: [u8; 4] = *b"LSM\x03";
+use super::layout::{DAMAGED, parse_name};
+use super::sst::tables::{OPEN_FILES, Tree, Trees};
 
 /// The verification result for one state directory.
 #[derive(Clone, Debug)]
@@ -46,85 +35,6 @@ pub struct GroupState {
     pub damage: Vec<(PathBuf, Option<u64>, String)>,
     /// The files that could not be read, with the errors. Their integrity is unknown.
     pub unread: Vec<(PathBuf, String)>,
-}
-
-/// A table file and its expected checksum.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TableFile {
-    /// The file's path.
-    pub path: PathBuf,
-    /// The XXH3-128 of the whole file.
-    pub checksum: u128,
-}
-
-impl TableFile {
-    /// Verifies the file, and returns the offset of the first corruption, if any. Calls `paced`
-    /// with the size of each read, for rate limiting.
-    ///
-    /// # Errors
-    /// Returns I/O errors, including [`io::ErrorKind::NotFound`] if the table has since been
-    /// removed.
-    pub fn first_damage(&self, mut paced: impl FnMut(usize)) -> io::Result<Option<u64>> {
-        let file = File::open(&self.path)?;
-        let (mut hash, mut offset, mut piece) = (Xxh3::new(), 0, vec![0; PIECE]);
-        loop {
-            match file.read_at(&mut piece, offset)? {
-                0 => break,
-                read => {
-                    hash.update(piece.get(..read).unwrap_or_default());
-                    offset += read as u64;
-                    paced(read);
-                }
-            }
-        }
-        if hash.digest128() == self.checksum {
-            return Ok(None);
-        }
-        first_bad_block(&file).map(Some)
-    }
-}
-
-/// Returns the offset of the first block with a bad checksum, or the end of the blocks if there is
-/// none.
-fn first_bad_block(file: &File) -> io::Result<u64> {
-    let mut offset = 0;
-    loop {
-        let mut header = [0; BLOCK_HEADER];
-        let read = file.read_at(&mut header, offset)?;
-        if read < BLOCK_HEADER || header[..4] != BLOCK_MAGIC {
-            return Ok(offset);
-        }
-        let (front, back) = header.split_at(BLOCK_HEADER - 4);
-        let checksum = xxh3_128(front) as u32;
-        let number =
-            |bytes: &[u8]| bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u128::from(*byte));
-        let length = number(&front[21..25]) as usize;
-        if number(back) != u128::from(checksum) || length as u64 > file.metadata()?.len() {
-            return Ok(offset);
-        }
-        let mut data = vec![0; length];
-        let read = file.read_at(&mut data, offset + BLOCK_HEADER as u64)?;
-        if read < length || xxh3_128(&data) != number(&front[5..21]) {
-            return Ok(offset);
-        }
-        offset += (BLOCK_HEADER + length) as u64;
-    }
-}
-
-/// Returns a tree's current table files.
-pub(super) fn table_files(tree: &Tree, path: &Path) -> Vec<TableFile> {
-    let Some(tables) = tree.tables() else { return Vec::new() };
-    let version = tables.tree.current_version();
-    let file = |table: &Table| TableFile {
-        path: table_path(path, table.id()),
-        checksum: table.checksum().into_u128(),
-    };
-    version.iter_tables().map(file).collect()
-}
-
-/// Returns the path of a table in the tree at `path`.
-pub(super) fn table_path(path: &Path, id: TableId) -> PathBuf {
-    path.join(TABLES).join(id.to_string())
 }
 
 /// Verifies all states in the directory `state`, without modifying it. The engine must not be open.

@@ -1,7 +1,7 @@
 //! SSTables: file management, point lookups and compaction.
 
 pub(crate) mod compaction;
-pub(crate) mod disk_waits;
+pub(crate) mod latency_sampler;
 pub(crate) mod orphans;
 pub(crate) mod paced_io;
 pub(crate) mod reader;

@@ -19,8 +19,7 @@ use kontiki_wal::disk::{RealDisk, replace_file};
 use lsm_tree::{AbstractTree, AnyTree, TableId};
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::engine::corruption::{CURRENT, manifest_path};
-use crate::engine::verify::{TABLES, table_path};
+use crate::engine::layout::{CURRENT, TABLES, manifest_path, table_path};
 
 /// The flushes and compactions in progress on a tree.
 #[derive(Default)]

@@ -24,7 +24,7 @@ use kontiki_wal::disk::write_out;
 use lsm_tree::{AbstractTree, AnyTree, Table};
 
 use crate::engine::io_pause::IoPause;
-use crate::engine::verify::{TABLES, table_path};
+use crate::engine::layout::{TABLES, table_path};
 
 /// Files smaller than this are written and deleted without pacing.
 const LARGE: u64 = 4 << 20;

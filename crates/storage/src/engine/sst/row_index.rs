@@ -22,7 +22,7 @@ use lsm_tree::table::{BlockHandle, BlockOffset, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, DescriptorTable, GlobalTableId, InternalValue, SeqNo, Table};
 use rustix::fs::{Advice, fadvise};
 
-use super::disk_waits::LatencySampler;
+use super::latency_sampler::LatencySampler;
 
 /// Maximum number of keys with the same abbreviation. Above it, a lookup falls back to comparing
 /// full keys.

@@ -13,7 +13,7 @@ use kontiki_wal::disk::{Disk, RealDisk};
 use lsm_tree::config::{BlockSizePolicy, PartitioningPolicy, PinningPolicy};
 use lsm_tree::{
     AbstractTree, AnyTree, Cache as BlockCache, Config, DescriptorTable, SeqNo,
-    SequenceNumberCounter, TableId,
+    SequenceNumberCounter, Table, TableId,
 };
 
 use super::orphans::TableWriters;
@@ -23,16 +23,14 @@ use super::row_index::RowIndexes;
 use crate::engine::Presence;
 use crate::engine::corruption::{describe, is_damage, with_retries};
 use crate::engine::io_pause::{IoPause, PauseFilterFactory};
+use crate::engine::layout::{GONE, table_path};
 use crate::engine::merge::Source;
+use crate::engine::table_file::TableFile;
 
 /// The key of the applied position.
 pub(crate) const APPLIED: &[u8] = b"a";
 /// The key prefix of all other rows.
 pub(crate) const ROW: u8 = b'k';
-/// The directory suffix of a tree that is being removed.
-pub(crate) const GONE: &str = ".gone";
-/// The directory suffix of a quarantined tree, which is kept until its group has a state again.
-pub(crate) const DAMAGED: &str = ".damaged";
 /// The data block size. At half a page, most blocks lie within a single page.
 const BLOCK_BYTES: u32 = 2 << 10;
 /// The default limit on open table files, across all trees.
@@ -154,6 +152,17 @@ impl Tree {
     /// Returns the tables, if the tree exists on disk.
     pub(crate) fn tables(&self) -> Option<&Tables> {
         self.tables.get()
+    }
+
+    /// Returns the current table files.
+    pub(crate) fn table_files(&self) -> Vec<TableFile> {
+        let Some(tables) = self.tables() else { return Vec::new() };
+        let version = tables.tree.current_version();
+        let file = |table: &Table| TableFile {
+            path: table_path(&self.path, table.id()),
+            checksum: table.checksum().into_u128(),
+        };
+        version.iter_tables().map(file).collect()
     }
 
     /// Returns the tables, durably creating the tree if necessary. Calls must not overlap.

@@ -1,7 +1,7 @@
 //! Startup recovery of states, and quarantine.
 //!
 //! A state is quarantined as `gG.N.damaged` only if a checksum mismatch or a structural error
-//! [proves](super::corruption) that it is corrupt, or if it contradicts the log. It is kept until
+//! [proves](crate::engine::corruption) that it is corrupt, or if it contradicts the log. It is kept until
 //! its group has a state again. A quarantined state that verifies at a later startup is restored,
 //! since the cause may have been transient.
 
@@ -15,11 +15,12 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, LogId};
 use kontiki_wal::disk::{Disk, RealDisk};
 
-use super::EngineError;
-use super::corruption::{self, Flaw};
-use super::lsm::{FjallEngine, io};
-use super::sst::orphans::remove_temporary;
-use super::sst::tables::{DAMAGED, GONE, Tree, Trees};
+use super::{FjallEngine, io};
+use crate::engine::corruption::{self, Flaw};
+use crate::engine::layout::{DAMAGED, GONE, parse_name};
+use crate::engine::sst::orphans::remove_temporary;
+use crate::engine::sst::tables::{Tree, Trees};
+use crate::engine::{EngineError, TakenBack};
 
 /// The number of attempts to open a state that verifies but fails to open.
 const TRIES: u32 = 3;
@@ -31,26 +32,6 @@ pub struct Damage {
     pub path: PathBuf,
     /// The reason for the quarantine.
     pub detail: String,
-}
-
-/// The outcome of restoring a quarantined state.
-#[derive(Debug)]
-pub enum TakenBack {
-    /// The state was restored from this path.
-    Yes(PathBuf),
-    /// There is no quarantined state that is intact and matches the log.
-    No,
-    /// The state cannot be read at the moment, and stays quarantined.
-    Unreadable(EngineError),
-}
-
-pub(super) fn tree_name(group: GroupId, number: u64) -> String {
-    format!("g{}.{number}", group.get())
-}
-
-pub(super) fn parse_name(name: &str) -> Option<(GroupId, u64)> {
-    let (group, number) = name.strip_prefix('g')?.split_once('.')?;
-    Some((GroupId(group.parse().ok()?), number.parse().ok()?))
 }
 
 /// The trees found at startup.
@@ -187,12 +168,12 @@ impl FjallEngine {
         &self.damaged
     }
 
-    /// See [`Engine::proof_of_damage`](super::Engine::proof_of_damage).
+    /// See [`Engine::proof_of_damage`](crate::engine::Engine::proof_of_damage).
     pub(super) fn proof(&self, group: GroupId) -> Result<Option<String>, EngineError> {
         self.groups.get(&group).map_or(Ok(None), |tree| corruption::proof_of(&tree.path))
     }
 
-    /// See [`Engine::put_aside`](super::Engine::put_aside).
+    /// See [`Engine::put_aside`](crate::engine::Engine::put_aside).
     pub(super) fn move_aside(&mut self, group: GroupId) -> Result<Option<PathBuf>, EngineError> {
         let Some(tree) = self.groups.remove(&group) else { return Ok(None) };
         tree.end();
@@ -205,7 +186,7 @@ impl FjallEngine {
         Ok(Some(path))
     }
 
-    /// See [`Engine::take_back`](super::Engine::take_back).
+    /// See [`Engine::take_back`](crate::engine::Engine::take_back).
     pub(super) fn move_back(
         &mut self,
         group: GroupId,
@@ -237,7 +218,7 @@ impl FjallEngine {
         Ok(TakenBack::No)
     }
 
-    /// See [`Engine::forget_aside`](super::Engine::forget_aside).
+    /// See [`Engine::forget_aside`](crate::engine::Engine::forget_aside).
     pub(super) fn remove_aside(&mut self, group: GroupId) -> Result<(), EngineError> {
         if !self.aside.contains_key(&group) && !self.damaged.contains_key(&group) {
             return Ok(());

@@ -4,18 +4,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::FjallConfig;
-use super::budget::Budget;
-use super::lsm::Shared;
-use super::memtable::overlay::{EngineCounters, EngineCounts};
-use super::sst::tables::Trees;
+use super::{FjallConfig, Shared};
+use crate::engine::budget::Budget;
+use crate::engine::memtable::overlay::{EngineCounters, EngineCounts};
+use crate::engine::sst::tables::Trees;
 
 /// A handle for monitoring and throttling an engine while it is in use.
 #[derive(Clone)]
 pub struct EngineMeter {
     pub(super) config: FjallConfig,
-    pub(super) trees: Arc<Trees>,
-    pub(super) budget: Arc<Budget<Shared>>,
+    pub(in crate::engine) trees: Arc<Trees>,
+    pub(in crate::engine) budget: Arc<Budget<Shared>>,
     pub(super) counters: Arc<EngineCounters>,
 }
 
