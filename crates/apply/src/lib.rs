@@ -13,8 +13,9 @@
 
 #[doc(hidden)]
 mod compat;
+mod error;
 mod event;
-mod log_work;
+mod log_driver;
 mod machine;
 pub mod notes;
 mod offload;
@@ -22,17 +23,16 @@ mod snapshot_import;
 mod stage;
 mod startup;
 mod transfers;
-mod trouble;
 
+pub use error::{Trouble, TroubleKind};
 pub use event::Event;
-pub use log_work::{Batches, LogDriver, LogWork, Receipts, carry_out};
+pub use log_driver::{Batches, LogDriver, LogWork, Receipts, carry_out};
 pub use machine::{configuration, machine};
 pub use offload::Offloaded;
 pub use snapshot_import::{Adopted, Filled, Filling, Lost};
 pub use stage::{BackgroundJob, Done, LongRead, Stage, Task};
 pub use startup::{Found, Opener, OpeningError, Replicas, Whole, bootstrap_groups, open_log};
 pub use transfers::{Building, TransferCounts, Transfers};
-pub use trouble::{Trouble, TroubleKind};
 
 #[doc(hidden)]
 pub use compat::*;

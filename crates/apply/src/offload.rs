@@ -12,10 +12,10 @@ use kontiki_storage::disk::Disk;
 use kontiki_storage::engine::{Engine, GroupStore};
 use kontiki_types::{ClusterVersion, GroupId, Index, LogId};
 
+use crate::error::Trouble;
 use crate::event::Event;
 use crate::machine::configuration;
 use crate::stage::{Done, Stage};
-use crate::trouble::Trouble;
 
 /// A group's state before applying entries, used to detect the changes that the event loop needs.
 struct StateBefore {

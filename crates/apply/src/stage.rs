@@ -26,13 +26,13 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClusterVersion, GroupId, GroupMap, Index, LogId, LogTime, Member};
 use tracing::{info, warn};
 
+use crate::error::Trouble;
 use crate::event::Event;
-use crate::log_work::LogWork;
+use crate::log_driver::LogWork;
 use crate::machine::{configuration, machine};
 use crate::notes;
 use crate::snapshot_import::{Adopted, Filled, Filling, IncomingSnapshot};
 use crate::transfers::{BoxError, Building, Transfers};
-use crate::trouble::Trouble;
 
 /// An operation on a replica or its snapshots.
 pub enum Task {

@@ -11,8 +11,8 @@ use kontiki_storage::snapshot::{SnapshotHead, SnapshotReader, SnapshotReceiver, 
 use kontiki_types::{GroupId, LogId};
 use tracing::{info, warn};
 
+use crate::error::Trouble;
 use crate::event::Event;
-use crate::trouble::Trouble;
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 
