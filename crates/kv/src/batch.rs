@@ -4,9 +4,9 @@
 //! table, the expiry index and the derived counters in step with them.
 
 mod databases;
+mod dirty_keys;
 mod pages;
 mod script_cache;
-mod tracked;
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use crate::ownership::first_unserved;
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::expiry_cursor::ExpiryCursor;
 use crate::state::expiry_stats::Expiring;
+use crate::state::export_cache::ExportCache;
 use crate::state::lookup_stats::Lookups;
-use crate::state::migrating_slots::ExportCache;
 use crate::state::overlay::{Merged, Overlay};
 use crate::state::pages::unfold;
 use crate::state::scan::KeyScanner;
@@ -215,7 +215,7 @@ impl<S: Store> Batch<'_, S> {
                 self.tell(EventClass::New, "new", key);
             }
         }
-        tracked::note_change(self, slot, key);
+        dirty_keys::note_change(self, slot, key);
         self.watched_keys.change(key);
         self.use_key(place);
         let size = self.lent_size.take().unwrap_or_else(|| self.size(place, key));
@@ -285,7 +285,7 @@ impl<S: Store> Batch<'_, S> {
         let size = self.size(place, key);
         self.count_size(&row_key, (slot, incarnation), size, Ok(0));
         self.leave_pages((slot, &row_key), home, None);
-        tracked::note_change(self, slot, key);
+        dirty_keys::note_change(self, slot, key);
         self.watched_keys.change(key);
         self.tables.slots.remove(slot);
         self.remove_due(due, slot, incarnation, key);
@@ -497,7 +497,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         self.tables.generation += 1;
         self.tables.slots.due_sums.reset();
         *self.next_due = u64::MAX;
-        let redone = tracked::redo_due(self);
+        let redone = dirty_keys::redo_due(self);
         self.check(redone);
         self.forget_counts();
         self.restore_system_keys(system_keys);

@@ -69,7 +69,7 @@ impl<S: Store> Batch<'_, S> {
     /// incarnations.
     pub(super) fn flush_slot(&mut self, slot: Slot) {
         if self.tables.slots.can_flush(slot) {
-            tracked::clear_tracked(self, slot);
+            dirty_keys::clear_tracked(self, slot);
             return self.tables.slots.flush(slot);
         }
         let chosen = self.database.get();

@@ -55,7 +55,7 @@ impl<S: Store> Batch<'_, S> {
 
     fn put_page(&mut self, page: PageKey, row: Option<Row>, is_new: bool) {
         if !injected(InjectedBug::PageUntracked) {
-            tracked::note_change(self, page.slot, &page.to_bytes());
+            dirty_keys::note_change(self, page.slot, &page.to_bytes());
         }
         let incarnation = self.tables.slots.get(page.slot).incarnation;
         let place = Bytes::copy_from_slice(&layout::page(page, incarnation));

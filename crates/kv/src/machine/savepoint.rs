@@ -14,7 +14,7 @@ use super::Machine;
 use crate::MachineError;
 use crate::batch::Batch;
 use crate::state::expiry_cursor::ExpiryCursor;
-use crate::state::migrating_slots::ExportCache;
+use crate::state::export_cache::ExportCache;
 
 /// The state that has no undo log of its own.
 pub(super) struct Savepoint {

@@ -21,10 +21,10 @@ mod checksums;
 mod estimate;
 pub(crate) mod garbage;
 mod item;
+mod running_checksums;
+mod scan;
 mod source;
 mod staging;
-mod tally;
-mod walk;
 
 use bytes::Bytes;
 use kontiki_types::Index;

@@ -12,7 +12,7 @@ use kontiki_values::{Store, layout};
 use super::checksums::{add_counters, add_pinned, each_changed};
 use super::item::{Item, read_low, read_record};
 use super::{SlotChanges, SlotPiece};
-use crate::state::migrating_slots::of_row;
+use crate::state::export_cache::of_row;
 use crate::state::overlay::{Rows, Stored};
 use crate::state::scan::LiveRow;
 use crate::{Machine, MachineError, SlotSums};

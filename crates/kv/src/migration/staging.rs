@@ -16,7 +16,7 @@ use super::item::{Item, each_item, put_low, put_record, read_low, read_record};
 use super::stored;
 use crate::batch::Batch;
 use crate::state::delta_log::free_reply;
-use crate::state::migrating_slots::of_row;
+use crate::state::export_cache::of_row;
 use crate::state::overlay::{Merged, each_row};
 use crate::state::slots::SlotState;
 use crate::{MachineError, SlotRows, SlotSums};

@@ -8,8 +8,8 @@ use kontiki_kv::{
 };
 use kontiki_types::{ClusterVersion, Index, LogId, LogTime, Slot, Term};
 
-use crate::group::{Group, Write, bulk, parsed};
-use crate::requests::{FAMILIES, Random, request};
+use crate::support::group::{Group, Write, bulk, parsed};
+use crate::support::requests::{FAMILIES, Random, request};
 
 const BYTES: &str = "command-bytes-max";
 const WORK: &str = "command-work-max";
@@ -191,7 +191,8 @@ fn work_in_proportion_to_the_data_or_the_request_fits() {
 fn a_single_write_whose_reply_is_too_large_has_no_effect() {
     let mut group = filled();
     group.run(&format!("RPUSH queue {}", words(20, |_| "x".repeat(1 << 16))));
-    let replies = apply(&mut group, &[crate::group::write("LPOP queue 10")], Logged::Small);
+    let replies =
+        apply(&mut group, &[crate::support::group::write("LPOP queue 10")], Logged::Small);
     assert_names(&replies[0], BYTES, "LPOP");
     assert_eq!(group.query("LLEN queue"), Reply::Integer(20));
 }
@@ -215,8 +216,9 @@ fn an_entry_without_a_budget_keeps_its_effects_and_loses_only_an_oversized_reply
 #[test]
 fn a_batch_ends_once_its_effects_are_large() {
     let mut group = Group::new();
-    let writes: Vec<_> =
-        (0..20).map(|nth| crate::group::write(&format!("SETRANGE k{nth} 4194303 x"))).collect();
+    let writes: Vec<_> = (0..20)
+        .map(|nth| crate::support::group::write(&format!("SETRANGE k{nth} 4194303 x")))
+        .collect();
     let (entries, mut outcomes) = (entries(&group, &writes, Logged::Standard), Vec::new());
     let count = group.machine.apply_prefix(&entries, &mut outcomes).unwrap();
     assert_eq!((count, outcomes.len(), group.machine.applied().index), (4, 4, Index(4)));
@@ -302,7 +304,8 @@ fn replicas_agree_on_where_the_budget_ends() {
     for request in ["COPY small new#", "COPY medium new#", "HGETALL medium", "COPY list new#"] {
         let mut seen = Vec::new();
         for times in (0..48).map(|step| 1.2_f64.powi(step) as usize) {
-            let mut writes: Vec<_> = setup.iter().map(|line| crate::group::write(line)).collect();
+            let mut writes: Vec<_> =
+                setup.iter().map(|line| crate::support::group::write(line)).collect();
             writes.push(repeated(request, times));
             let (mut warm, mut cold) = (small(), small());
             let in_one_batch = apply(&mut warm, &writes, Logged::Small).pop();
@@ -373,7 +376,8 @@ fn a_huge_entry_without_a_budget_is_committed_in_parts_and_survives_a_crash() {
     let lines: Vec<String> = lines.collect();
     let transaction =
         payload(1, &exec(lines.iter().map(|line| parsed(line))), Logged::WithoutBudget);
-    let scripts = crate::key_rules::script_entry(1, &[&lines[..2], &lines[2..50], &lines[50..]]);
+    let scripts =
+        crate::commands::key_rules::script_entry(1, &[&lines[..2], &lines[2..50], &lines[50..]]);
     for payload in [transaction, scripts.to_bytes()] {
         let log = [(LogId::new(Term(1), Index(1)), Some(payload))];
         let mut machine = Machine::open(Mortal(MemStore::new(), 1)).unwrap();
@@ -391,7 +395,7 @@ fn a_huge_entry_without_a_budget_is_committed_in_parts_and_survives_a_crash() {
 fn a_batch_ends_once_the_replies_that_it_recalls_are_large() {
     let mut group = Group::new();
     group.run("SETRANGE k 4194303 x");
-    let write = payload(1, &crate::group::write("GETEX k PERSIST"), Logged::Standard);
+    let write = payload(1, &crate::support::group::write("GETEX k PERSIST"), Logged::Standard);
     let copies: Vec<_> =
         (2..22).map(|index| (LogId::new(Term(1), Index(index)), Some(write.clone()))).collect();
     group.machine.apply(&copies[..1], &mut Vec::new()).unwrap();
@@ -407,7 +411,11 @@ fn unwritten_pages_survive_a_copy_and_a_rollback() {
         let mut group = Group::new();
         group.run(&format!("RPUSH wide {}", words(300, |_| "x".repeat(100))));
         // Replacing an element adds no page.
-        apply(&mut group, &[crate::group::write("LSET wide 150 new"), second], Logged::Small);
+        apply(
+            &mut group,
+            &[crate::support::group::write("LSET wide 150 new"), second],
+            Logged::Small,
+        );
         group.machine = from_bytes(&group);
         assert_eq!(group.query("LINDEX wide 150"), bulk("new"));
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kontiki_kv::{RETRY_WINDOW_MAX_MS, Reply, Verdict};
 
-use crate::group::{Group, WINDOW, Write, bulk, done, write};
+use crate::support::group::{Group, WINDOW, Write, bulk, done, write};
 
 #[test]
 fn a_retry_is_answered_from_the_record_and_has_no_effect() {

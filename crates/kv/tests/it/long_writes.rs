@@ -4,7 +4,7 @@ use kontiki_kv::command::{Parsed, Write as Command};
 use kontiki_kv::{Proposal, TxnId, TxnStep};
 use kontiki_types::{ClientId, LogTime, Seq, Slot};
 
-use crate::group::{Group, Write, parsed};
+use crate::support::group::{Group, Write, parsed};
 
 fn takes_long(group: &Group, write: &Command) -> bool {
     let payload = Write::of(1, 1, Slot::default(), write).proposal().to_bytes();

@@ -2,7 +2,7 @@
 
 use kontiki_kv::{Reply, Verdict};
 
-use crate::group::{Group, WINDOW, Write, bulk, done};
+use crate::support::group::{Group, WINDOW, Write, bulk, done};
 
 /// `SET k 1` and `SET k 2` are pipelined, and the first is rejected once and retried. Without the
 /// rule, the final value would be 1.

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use kontiki_kv::{Import, Machine, MemStore, Outcome, Reply, Verdict};
 use kontiki_types::{Index, LogId, Term};
 
-use crate::group::{Group, Write};
-use crate::random::{Model, Random, Step, log};
+use crate::support::group::{Group, Write};
+use crate::support::random_log::{Model, Random, Step, log};
 
 const LENGTH: usize = 400;
 

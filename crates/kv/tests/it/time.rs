@@ -3,7 +3,7 @@
 use kontiki_kv::{QueryAnswer, Reply, command};
 use kontiki_types::{LogTime, Slot};
 
-use crate::group::{Group, Write, bulk, done};
+use crate::support::group::{Group, Write, bulk, done};
 
 #[test]
 fn log_time_is_the_largest_stamp_so_far() {
@@ -64,7 +64,7 @@ fn the_time_left_goes_down_while_nobody_writes() {
         "it lives until a tick says otherwise"
     );
     // A transaction uses the entry's time, which is the same on all replicas.
-    let commands = vec![crate::group::parsed("PTTL lock")];
+    let commands = vec![crate::support::group::parsed("PTTL lock")];
     let exec = command::Write::Exec { watched: Vec::new(), commands };
     let exec = Write::of(2, 1, Slot::of(b"lock"), &exec).at(4_000);
     assert_eq!(group.write(exec.proposal()), done(Reply::Array(vec![Reply::Integer(7_000)])));
@@ -213,7 +213,7 @@ fn a_backlog_of_expiries_is_worked_off_the_same_in_any_batches() {
 #[test]
 fn time_within_a_transaction_stands_still() {
     let mut group = Group::new();
-    let commands = ["SET k v PX 1", "GET k", "DBSIZE"].map(crate::group::parsed).to_vec();
+    let commands = ["SET k v PX 1", "GET k", "DBSIZE"].map(crate::support::group::parsed).to_vec();
     let exec = kontiki_kv::command::Write::Exec { watched: Vec::new(), commands };
     let exec = Write::of(1, 1, kontiki_types::Slot::of(b"k"), &exec).at(1_000).proposal();
     let replies = vec![Reply::Ok, bulk("v"), Reply::Integer(1)];

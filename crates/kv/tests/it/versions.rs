@@ -5,7 +5,7 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::{self, Parsed};
 use kontiki_types::Slot;
 
-use crate::group::{Group, Write, bulk, done, write};
+use crate::support::group::{Group, Write, bulk, done, write};
 
 fn exec(watched: &[(&'static str, u64)], requests: &[&str]) -> Write {
     let watched: Vec<_> = watched
@@ -136,7 +136,7 @@ fn a_flush_changes_what_was_there_and_versions_go_on_from_it() {
 fn a_transaction_sees_its_own_writes_and_is_one_entry() {
     let mut group = Group::new();
     let commands = ["SET k 1", "INCR k", "GET k", "DEL k", "EXISTS k", "DBSIZE"];
-    let commands = commands.map(crate::group::parsed).to_vec();
+    let commands = commands.map(crate::support::group::parsed).to_vec();
     let exec = command::Write::Exec { watched: Vec::new(), commands };
     let replies = vec![
         Reply::Ok,

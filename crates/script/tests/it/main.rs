@@ -2,7 +2,7 @@
 
 mod answers;
 mod random;
-#[path = "../../../kv/tests/it/redis.rs"]
+#[path = "../../../kv/tests/it/support/redis.rs"]
 #[allow(dead_code, reason = "shared with the state machine's tests")]
 mod redis;
 mod state;

@@ -1,0 +1,101 @@
+//! Incremental checksumming of migrating slots on the source (see [`ExportCache`]).
+
+use kontiki_types::Slot;
+use kontiki_values::page_key::PageKey;
+use kontiki_values::position::ScanPosition;
+use kontiki_values::{Store, layout};
+
+use crate::state::export_cache::{CachedSlot, ExportCache, ScanProgress, of_row};
+use crate::{Machine, MachineError, SlotSums};
+
+impl<S: Store> Machine<S> {
+    /// Checksums about `bytes_max` more bytes of the exporting `slots`. Returns whether the
+    /// checksums are complete, so that [`Machine::live_sums`] need not scan the rows.
+    ///
+    /// # Errors
+    /// Returns a [`MachineError`] if the state cannot be read.
+    pub fn tally(&mut self, slots: &[Slot], bytes_max: usize) -> Result<bool, MachineError> {
+        let is_tracked = |slot| self.steward().is_some_and(|ownership| ownership.is_tracked(slot));
+        if !slots.iter().all(|slot| is_tracked(*slot)) {
+            return Ok(false);
+        }
+        // Take the cache out, so that an error discards it.
+        let mut export_cache = core::mem::take(self.export_cache_mut());
+        let is_counted = self.count_on(slots, &mut export_cache, bytes_max)?;
+        *self.export_cache_mut() = export_cache;
+        Ok(is_counted)
+    }
+
+    /// Adds the modified rows to the checksums, then continues the scan.
+    fn count_on(
+        &self,
+        slots: &[Slot],
+        export_cache: &mut ExportCache,
+        bytes_max: usize,
+    ) -> Result<bool, MachineError> {
+        let applied = self.applied().index;
+        let mut open = Vec::new();
+        for &slot in slots {
+            let tally = export_cache.0.entry(slot).or_insert_with(|| CachedSlot::new(applied));
+            let incarnation = self.tables().slots.get(slot).incarnation;
+            while let Some(key) = tally.changed.pop_first() {
+                let row_key = layout::data(ScanPosition::of(&key), incarnation, &key);
+                if let Some(row) = self.store().get(&row_key)? {
+                    tally.add(&key, &row.into_bytes());
+                }
+            }
+            if tally.walked != ScanProgress::Through {
+                open.push(slot);
+            }
+        }
+        let Some(first) = open.first().and_then(|first| export_cache.0.get(first)) else {
+            return Ok(true);
+        };
+        let place = match &first.walked {
+            ScanProgress::To(place) => Some(place.clone()).filter(|place| !place.is_empty()),
+            ScanProgress::Through => None,
+        };
+        let place = self.walk(&open, place.as_deref(), bytes_max, |row| {
+            // If a slot's scan was restarted, later slots may already be checksummed.
+            match export_cache.0.get_mut(&row.slot) {
+                Some(tally) if !tally.has_passed(&row.place) => {
+                    tally.add(&row.key, &row.row.to_bytes())
+                }
+                _ => {}
+            }
+            Ok(())
+        })?;
+        let upto = place.as_deref().and_then(layout::data_slot);
+        for slot in open.iter().take_while(|slot| upto.is_none_or(|upto| **slot <= upto)) {
+            let Some(tally) = export_cache.0.get_mut(slot) else { continue };
+            let walked = match &place {
+                Some(place) if Some(*slot) == upto => ScanProgress::To(place.to_vec()),
+                _ => ScanProgress::Through,
+            };
+            if tally.walked < walked {
+                tally.walked = walked;
+            }
+        }
+        Ok(place.is_none())
+    }
+
+    /// Returns the checksum of a slot's data rows, if its scan is complete.
+    pub(super) fn tallied(&self, slot: Slot) -> Result<Option<SlotSums>, MachineError> {
+        let export_cache = self.export_cache();
+        let Some(tally) =
+            export_cache.0.get(&slot).filter(|one| one.walked == ScanProgress::Through)
+        else {
+            return Ok(None);
+        };
+        let incarnation = self.tables().slots.get(slot).incarnation;
+        let mut sums = SlotSums { keys: tally.keys, rows: tally.rows, records: 0 };
+        for key in &tally.changed {
+            let row_key = layout::data(ScanPosition::of(key), incarnation, key);
+            if let Some(row) = self.store().get(&row_key)? {
+                sums.keys += u64::from(!PageKey::is_one(key));
+                sums.rows = sums.rows.wrapping_add(of_row(key, &row.into_bytes()));
+            }
+        }
+        Ok(Some(sums))
+    }
+}

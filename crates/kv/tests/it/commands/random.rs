@@ -1,0 +1,111 @@
+//! Randomized differential tests against Redis 7.0.
+//!
+//! A mismatch is shrunk to a few commands that reproduce it. Set `KONTIKI_ACCEPTANCE=full` to run a
+//! million commands.
+
+use std::time::{Duration, Instant};
+
+use crate::support::pair::{Difference, Pair, Request};
+use crate::support::redis::{Protocol, Server};
+use crate::support::requests::{FAMILIES, Family, Random, request};
+
+/// A single request or a transaction.
+#[derive(Clone, Debug)]
+enum Step {
+    Alone(Request),
+    Transaction(Vec<Request>),
+    Select(u8),
+}
+
+#[test]
+fn random_commands_answer_as_redis_does() {
+    const COMMANDS: usize = 4000;
+    let Some(server) = Server::start() else { return };
+    for (seed, protocol) in [(1, Protocol::Resp2), (2, Protocol::Resp3)] {
+        for family in FAMILIES {
+            println!("seed {seed}, {}", family.name);
+            let mut random = Random(seed);
+            let steps: Vec<Step> = (0..COMMANDS).map(|_| step(family, &mut random)).collect();
+            compare(&server, protocol, steps);
+        }
+    }
+}
+
+/// Keys change their type back and forth.
+#[test]
+fn random_commands_of_all_kinds_answer_as_redis_does() {
+    const COMMANDS: usize = 10_000;
+    const COMMANDS_OF_A_KIND: u64 = 300;
+    let is_full = std::env::var_os("KONTIKI_ACCEPTANCE").is_some_and(|form| form == "full");
+    let seeds = if is_full { 100 } else { 1 };
+    let Some(server) = Server::start() else { return };
+    for seed in 0..seeds {
+        println!("seed {seed}");
+        let mut random = Random(seed);
+        let mut family = &FAMILIES[0];
+        let steps = (0..COMMANDS).map(|_| {
+            if random.below(COMMANDS_OF_A_KIND) == 0 {
+                family = &FAMILIES[random.below(FAMILIES.len() as u64) as usize];
+            }
+            step(family, &mut random)
+        });
+        let protocol = if seed % 2 == 0 { Protocol::Resp2 } else { Protocol::Resp3 };
+        compare(&server, protocol, steps.collect());
+    }
+    println!("figure commands {}", seeds as usize * COMMANDS);
+}
+
+/// The databases under test.
+const DATABASES: [u8; 3] = [0, 1, 15];
+
+fn step(family: &Family, random: &mut Random) -> Step {
+    match random.below(100) {
+        0 => Step::Select(random.pick(&DATABASES)),
+        1..=5 => Step::Transaction((0..random.below(5)).map(|_| request(family, random)).collect()),
+        _ => Step::Alone(request(family, random)),
+    }
+}
+
+/// Runs the steps. On a mismatch, shrinks them and panics.
+fn compare(server: &Server, protocol: Protocol, mut steps: Vec<Step>) {
+    let Some(mut difference) = run(server, protocol, &mut steps) else { return };
+    let deadline = Instant::now() + Duration::from_secs(60);
+    let mut part = steps.len().div_ceil(2);
+    while Instant::now() < deadline {
+        let mut at = 0;
+        while at < steps.len() {
+            let mut fewer = steps.clone();
+            fewer.drain(at..(at + part).min(steps.len()));
+            match run(server, protocol, &mut fewer) {
+                Some(found) => (steps, difference) = (fewer, found),
+                None => at += part,
+            }
+        }
+        if part == 1 {
+            break;
+        }
+        part = part.div_ceil(2);
+    }
+    let steps: Vec<String> = steps.iter().map(|step| format!("{step:?}\n")).collect();
+    panic!("{}{}", steps.concat(), difference.0);
+}
+
+/// Runs the steps on an empty store. Returns the first mismatch, and truncates the steps after it.
+fn run(server: &Server, protocol: Protocol, steps: &mut Vec<Step>) -> Option<Difference> {
+    let mut pair = Pair::new(server, protocol);
+    for (at, step) in steps.iter().enumerate() {
+        let same = match step {
+            Step::Alone(request) => pair.compare(request),
+            Step::Transaction(requests) => pair.transaction(requests),
+            Step::Select(database) => {
+                pair.select(*database);
+                Ok(())
+            }
+        };
+        if let Err(difference) = same {
+            steps.truncate(at + 1);
+            return Some(difference);
+        }
+    }
+    pair.compare_states(&DATABASES).err()
+}

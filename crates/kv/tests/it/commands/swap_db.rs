@@ -1,0 +1,228 @@
+//! `SWAPDB` across two groups.
+
+use bytes::Bytes;
+use kontiki_kv::command::{Parsed, Read, Write as Command, parse_in};
+use kontiki_kv::{
+    BadBytes, Change, Decision, Gate, Machine, MemStore, QueryAnswer, Reply, SlotOwnership,
+    SlotRows, TxnId, TxnStep, Unresolved, Values, Verdict, lacked_slots, still_key,
+};
+use kontiki_types::{Index, LogTime, Seq, Slot};
+
+use crate::support::group::{Group, WINDOW, Write, args, bulk, done, write};
+
+/// An ownership component that serves one range of slots. A call sets the range.
+#[derive(Clone, Debug)]
+struct Range(u16, u16);
+
+impl Range {
+    fn from_bytes(bytes: &Bytes) -> Self {
+        let number = |at: usize| u16::from_be_bytes([bytes[at], bytes[at + 1]]);
+        Self(number(0), number(2))
+    }
+}
+
+impl SlotOwnership for Range {
+    fn apply(
+        &mut self,
+        _: Index,
+        _: LogTime,
+        _: &Bytes,
+        _: &mut dyn SlotRows,
+    ) -> Result<(), BadBytes> {
+        Err(BadBytes::new("only calls"))
+    }
+
+    fn call(
+        &mut self,
+        _: Index,
+        _: LogTime,
+        call: &Bytes,
+        _: &mut dyn SlotRows,
+    ) -> Result<Bytes, BadBytes> {
+        *self = Self::from_bytes(call);
+        Ok(Bytes::new())
+    }
+
+    fn query(&self, _: &Bytes, _: LogTime) -> Bytes {
+        Bytes::new()
+    }
+
+    fn gate(&self, slot: Slot) -> Gate {
+        if (self.0..=self.1).contains(&slot.get()) { Gate::Open } else { Gate::Away }
+    }
+
+    fn frozen(&self) -> Option<Slot> {
+        None
+    }
+
+    fn is_tracked(&self, _: Slot) -> bool {
+        false
+    }
+
+    fn to_bytes(&self) -> Bytes {
+        [self.0.to_be_bytes(), self.1.to_be_bytes()].concat().into()
+    }
+}
+
+const MIDDLE: u16 = 8192;
+const CLIENT: u64 = 1;
+
+fn group(serves: Range) -> Group {
+    let machine = Machine::open(MemStore::new()).unwrap();
+    let machine = machine.with_steward(|_| Ok(Box::new(serves))).unwrap();
+    Group { machine, log: Vec::new() }
+}
+
+/// Returns the two groups, each with its group-wide lock key.
+fn groups() -> [(Group, Bytes); 2] {
+    let key = |is_mine: fn(u16) -> bool| {
+        let mut keys = (0..).map(|number| still_key(number, [0, 1]));
+        keys.find(|key| is_mine(Slot::of(key).get())).unwrap()
+    };
+    [
+        (group(Range(0, MIDDLE - 1)), key(|slot| slot < MIDDLE)),
+        (group(Range(MIDDLE, Slot::LAST.get())), key(|slot| slot >= MIDDLE)),
+    ]
+}
+
+fn id() -> TxnId {
+    TxnId { client: Write::new(CLIENT, 1, "GETDEL any").request.client, seq: Seq(9) }
+}
+
+/// Applies a transaction step in a group.
+fn take(group: &mut Group, seq: u64, key: &Bytes, step: TxnStep) -> Verdict {
+    let write = Command::Joint { step: Box::new(step) };
+    group.write(Write::of(CLIENT, seq, Slot::of(key), &write).proposal())
+}
+
+fn hold((group, key): &mut (Group, Bytes), home: &Bytes) -> Values {
+    let hold = TxnStep::Hold {
+        id: id(),
+        home: Slot::of(home),
+        deadline: LogTime(WINDOW),
+        keys: vec![key.clone()],
+        unread: Vec::new(),
+        watched: Vec::new(),
+        frees: false,
+        stamp: None,
+    };
+    let Verdict::Done(reply) = take(group, 8, key, hold) else { panic!("not held") };
+    Values::read(&reply).unwrap()
+}
+
+/// Commits at the coordinator, and returns its reply and the decision for the participant.
+fn decide((group, key): &mut (Group, Bytes), other: &Bytes, Values(mut values): Values) -> Told {
+    let held = vec![(other.clone(), values.pop().unwrap())];
+    let (home, own, write) = (Slot::of(key), vec![key.clone()], Box::new(write("SWAPDB 0 1")));
+    let decision = Decision { id: id(), home, own, held, write, stamp: None };
+    let Verdict::Done(reply) = take(group, 9, key, TxnStep::Decide(decision)) else {
+        panic!("not decided")
+    };
+    let unsettled = Unresolved::read(&group.ask(&Read::Unsettled {})).unwrap();
+    (reply, unsettled.decided.into_iter().next().unwrap().1.keys)
+}
+
+type Told = (Reply, Vec<(Bytes, Change)>);
+
+fn put(group: &mut Group, database: u8, key: &str, value: &str) {
+    let request = args(&format!("SET {key} {value}"));
+    let Ok(Parsed::Write(write)) = parse_in(database, &request, 0) else { panic!("no write") };
+    let connection = 100 + group.machine.applied().index.0;
+    let write = Write::of(connection, 1, Slot::of(key.as_bytes()), &write);
+    assert_eq!(group.write(write.proposal()), done(Reply::Ok));
+}
+
+fn get(group: &Group, database: u8, key: &str) -> Reply {
+    let Ok(Parsed::Read(read)) = parse_in(database, &args(&format!("GET {key}")), 0) else {
+        panic!("no read")
+    };
+    group.ask(&read)
+}
+
+/// Returns a key whose slot is in `from..=to`.
+fn name(from: u16, to: u16) -> String {
+    let mut names = (0..).map(|number| format!("k{number}"));
+    names.find(|name| (from..=to).contains(&Slot::of(name.as_bytes()).get())).unwrap()
+}
+
+#[test]
+fn both_groups_exchange_their_keys_and_stand_still_until_they_have() {
+    let [mut first, mut home] = groups();
+    let (near, far) = (name(0, MIDDLE - 1), name(MIDDLE, Slot::LAST.get()));
+    put(&mut first.0, 0, &near, "zero");
+    put(&mut home.0, 1, &far, "one");
+    let values = hold(&mut first, &home.1);
+
+    let is_still = QueryAnswer::Closed { slot: Slot::of(&first.1), gate: Gate::Frozen };
+    assert_eq!(first.0.query_at(&format!("GET {near}"), 0), is_still);
+    let other = Write::new(50, 1, &format!("SET {near} 2")).proposal();
+    assert!(matches!(first.0.write(other), Verdict::Closed { gate: Gate::Frozen, .. }));
+
+    let (reply, keys) = decide(&mut home, &first.1, values);
+    assert_eq!(reply, Reply::Ok);
+    assert_eq!((get(&home.0, 0, &far), get(&home.0, 1, &far)), (bulk("one"), Reply::Nil));
+    let release = || TxnStep::Release { id: id(), keys: keys.clone(), record: None };
+    // The unlock may be duplicated.
+    for seq in [10, 11] {
+        assert_eq!(take(&mut first.0, seq, &first.1, release()), done(Reply::Ok));
+        assert_eq!((get(&first.0, 1, &near), get(&first.0, 0, &near)), (bulk("zero"), Reply::Nil));
+    }
+}
+
+#[test]
+fn a_slot_that_comes_to_a_group_which_has_yet_to_hear_is_not_exchanged_again() {
+    let [mut first, mut home] = groups();
+    let serve = |group: &mut Group, seq, slots: Range| {
+        let call = Command::Steward { call: slots.to_bytes() };
+        group.write(Write::of(7, seq, Slot::default(), &call).proposal());
+    };
+    let (near, far) = (name(0, MIDDLE - 1), name(MIDDLE, Slot::LAST.get()));
+    serve(&mut first.0, 1, Range(0, Slot::LAST.get()));
+    put(&mut first.0, 0, &near, "zero");
+    put(&mut first.0, 0, &far, "elsewhere");
+    serve(&mut first.0, 2, Range(0, MIDDLE - 1));
+    let values = hold(&mut first, &home.1);
+    let (_, keys) = decide(&mut home, &first.1, values);
+    serve(&mut first.0, 3, Range(0, Slot::LAST.get()));
+    take(&mut first.0, 10, &first.1, TxnStep::Release { id: id(), keys, record: None });
+    assert_eq!(get(&first.0, 1, &near), bulk("zero"));
+    assert_eq!(get(&first.0, 0, &far), bulk("elsewhere"));
+}
+
+#[test]
+fn nothing_is_exchanged_while_a_slot_is_missing() {
+    let [mut first, mut home] = groups();
+    let near = name(0, MIDDLE - 1);
+    put(&mut first.0, 0, &near, "zero");
+    let values = hold(&mut first, &home.1);
+    let call = Command::Steward { call: Range(MIDDLE, Slot::LAST.get() - 1).to_bytes() };
+    home.0.write(Write::of(7, 1, Slot::default(), &call).proposal());
+    let (reply, keys) = decide(&mut home, &first.1, values);
+    assert!(lacked_slots(&reply));
+    take(&mut first.0, 10, &first.1, TxnStep::Release { id: id(), keys, record: None });
+    assert_eq!(get(&first.0, 0, &near), bulk("zero"));
+}
+
+#[test]
+fn a_database_is_exchanged_for_itself_however_large_it_is() {
+    let mut group = Group::new();
+    for part in 0..3 {
+        let pairs = (0..50_000).map(|number| format!("{part}:{number} 1")).collect::<Vec<_>>();
+        group.run(&format!("MSET {}", pairs.join(" ")));
+    }
+    assert_eq!(group.run("SWAPDB 0 0"), Reply::Ok);
+    assert!(matches!(group.run("SWAPDB 0 1"), Reply::Error(_)));
+    assert_eq!(group.query("DBSIZE"), Reply::Integer(150_000));
+}
+
+#[test]
+fn an_exchange_in_one_group_waits_for_keys_that_are_held() {
+    let key = Bytes::from("held");
+    let mut one = (group(Range(0, Slot::LAST.get())), key.clone());
+    hold(&mut one, &key);
+    let exchange = || Write::new(50, 1, "SWAPDB 0 1").proposal();
+    assert!(matches!(one.0.write(exchange()), Verdict::Closed { gate: Gate::Frozen, .. }));
+    let release = TxnStep::Release { id: id(), keys: vec![(key.clone(), None)], record: None };
+    take(&mut one.0, 10, &key, release);
+    assert_eq!(one.0.write(exchange()), done(Reply::Ok));
+}

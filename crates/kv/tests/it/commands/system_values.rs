@@ -1,0 +1,107 @@
+//! Stored ACL users and function libraries: no content of these system keys may stop a replica.
+
+use bytes::Bytes;
+use kontiki_kv::command::users::{self, UNREADABLE, Users};
+use kontiki_kv::command::{self, Parsed};
+use kontiki_kv::{Proposal, Reply, Verdict};
+use kontiki_types::{ClusterVersion, LogTime, SYSTEM_DATABASE, key_in};
+
+use crate::support::group::{Group, Write, args};
+
+const NOW: u64 = 1_700_000_000_000;
+
+fn group_at(level: ClusterVersion) -> Group {
+    let mut group = Group::new();
+    group.apply(&[Proposal::level(LogTime(NOW), level)]);
+    group
+}
+
+fn execute(group: &mut Group, command: Parsed) -> Reply {
+    let write = match command {
+        Parsed::Read(read) => return group.ask(&read),
+        Parsed::Write(write) => write,
+    };
+    let connection = group.machine.applied().index.0;
+    match group.write(Write::of(connection, 1, write.home_slot(), &write).at(NOW).proposal()) {
+        Verdict::Done(reply) => reply,
+        other => panic!("{write:?}: {other:?}"),
+    }
+}
+
+fn acl(group: &mut Group, request: &str) -> Result<Users, Reply> {
+    let answer = execute(group, users::question(&args(request)).unwrap());
+    users::answered(answer).map(|(_, users)| users)
+}
+
+/// Executes a request whose first argument is a system key, as the log of an earlier release can contain it.
+fn on_system_key(group: &mut Group, request: &str) -> Reply {
+    let mut args = args(request);
+    args[1] = key_in(SYSTEM_DATABASE, &args[1]).into();
+    execute(group, command::parse(&args, 0).unwrap())
+}
+
+fn rules(users: &Users, name: &str) -> String {
+    String::from_utf8(users.get(name.as_bytes()).unwrap().words().join(&b' ')).unwrap()
+}
+
+#[test]
+fn key_patterns_that_add_up_to_all_keys_stay_readable() {
+    for level in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
+        let mut group = group_at(level);
+        acl(&mut group, "ACL SETUSER u on %R~* ~app:* +@all").unwrap();
+        acl(&mut group, "ACL SETUSER u %W~*").unwrap();
+        let users = acl(&mut group, "ACL SETUSER v on").unwrap();
+        assert_eq!(rules(&users, "u"), "on ~* resetchannels +@all");
+    }
+}
+
+/// The expected values were read from a node of release 3559ac7.
+#[test]
+fn cluster_version_2_stores_the_bytes_of_older_replicas() {
+    let mut group = group_at(ClusterVersion::SECOND);
+    for (request, expected) in [
+        ("ACL SETUSER a ~x %RW~* +select|0 -@connection +get -@string -get", &b"\x01\x01\x01a\x08\x03off\x02~x\x02~*\x0dresetchannels\x05-@all\x09+select|0\x0c-@connection\x08-@string"[..]),
+        ("ACL SETUSER b %R~* ~x %W~*", &b"\x02\x02\x01a\x06\x03off\x02~*\x0dresetchannels\x05-@all\x09+select|0\x0c-@connection\x01b\x05\x03off\x02~*\x02~x\x0dresetchannels\x05-@all"[..]),
+    ] {
+        acl(&mut group, request).unwrap();
+        assert_eq!(
+            on_system_key(&mut group, "GET users"),
+            Reply::Bulk(Bytes::from_static(expected))
+        );
+    }
+}
+
+#[test]
+fn unreadable_users_are_an_error_until_the_next_change() {
+    for level in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
+        for damage in
+            [&["SET users x"][..], &["SETRANGE users 7 x"], &["DEL users", "LPUSH users x"]]
+        {
+            let mut group = group_at(level);
+            let before = acl(&mut group, "ACL SETUSER ann on nopass").unwrap();
+            for request in damage {
+                on_system_key(&mut group, request);
+            }
+            assert_eq!(acl(&mut group, "AUTH ann x"), Err(Reply::Error(UNREADABLE.into())));
+            acl(&mut group, "ACL SETUSER bob on").unwrap();
+            let after = acl(&mut group, "ACL LIST").unwrap();
+            assert!(after.get(b"ann").is_none() && after.get(b"bob").is_some(), "{damage:?}");
+            assert!(after.version >= before.version, "{damage:?}");
+        }
+    }
+}
+
+#[test]
+fn unreadable_libraries_are_an_error_until_the_next_change() {
+    for damage in ["SET functions x", "HSET functions l x"] {
+        let mut group = group_at(ClusterVersion::SECOND);
+        on_system_key(&mut group, damage);
+        for request in ["FUNCTION LIST", "FUNCTION DUMP", "FCALL f x"] {
+            assert!(matches!(group.query(request), Reply::Error(_)), "{damage}: {request}");
+        }
+        let mut run = |request| execute(&mut group, crate::support::group::parsed(request));
+        assert_eq!(run("FUNCTION DELETE l"), Reply::Error("ERR Library not found".into()));
+        assert_eq!(run("FUNCTION FLUSH"), Reply::Ok);
+        assert_eq!(run("FUNCTION LIST"), Reply::Array(Vec::new()));
+    }
+}

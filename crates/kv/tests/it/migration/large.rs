@@ -1,0 +1,65 @@
+//! Migration of large collections, page by page.
+
+use kontiki_kv::command::Parsed;
+use kontiki_kv::{QueryAnswer, Verdict};
+
+use super::{Cluster, Group, Limits, slots_of};
+use crate::support::group::{Write, parsed, read};
+use crate::support::model::Model;
+
+#[test]
+fn large_collections_move_page_by_page() {
+    for changes_at in [None, Some(20), Some(60)] {
+        let mut cluster = Cluster::new();
+        cluster.limits = Limits { chunk_bytes: 3_000, freeze_bytes: 500 };
+        let mut model = Model::default();
+        let elements = |from: u64| -> Vec<String> {
+            (from..from + 40)
+                .map(|at| format!("{at} {}", "x".repeat(90 + at as usize % 9)))
+                .collect()
+        };
+        let mut connection = 10;
+        let mut run = |groups: &mut [Group], request: String| {
+            connection += 1;
+            let write = Write::new(connection, 1, &request);
+            let verdicts = groups.iter_mut().map(|group| group.write(&write));
+            let done = verdicts.filter(|verdict| matches!(verdict, Verdict::Done(_)));
+            if let [verdict] = &done.collect::<Vec<_>>()[..] {
+                let Parsed::Write(write) = parsed(&request) else { panic!("{request} reads") };
+                assert_eq!(*verdict, Verdict::Done(write.execute(&mut model)), "{request}");
+            }
+        };
+        for at in 0..12 {
+            for request in ["RPUSH {k}list", "SADD {k}set", "HSET {k}hash", "ZADD {k}zset"] {
+                run(&mut cluster.groups[..1], format!("{request} {}", elements(at * 40).join(" ")));
+            }
+        }
+        let id = cluster.plan(slots_of("{k}"), 1);
+        let mut steps = 0;
+        cluster.carry_out(id, |cluster, number| {
+            steps = number;
+            if Some(number) == changes_at {
+                cluster.groups.iter_mut().for_each(|group| group.change_leader(number % 40 == 0));
+            }
+            if number > 90 {
+                return;
+            }
+            let request = match number % 10 {
+                0 => format!("DEL {{k}}{}", ["list", "set", "hash", "zset"][number / 10 % 4]),
+                1..4 => format!("LPUSH {{k}}list {}", elements(number as u64).join(" ")),
+                4..6 => format!("SADD {{k}}set {}", elements(7 * number as u64).join(" ")),
+                6 => format!("SREM {{k}}set {}", elements(5 * number as u64).join(" ")),
+                7 => format!("HSET {{k}}hash {}", elements(9 * number as u64).join(" ")),
+                _ => format!("ZADD {{k}}zset {}", elements(3 * number as u64).join(" ")),
+            };
+            run(&mut cluster.groups, request);
+        });
+        assert!(steps > 30, "{steps} steps");
+        let [first, second] = &mut cluster.groups;
+        for look in ["LRANGE {k}list 0 -1", "SMEMBERS {k}set", "HGETALL {k}hash", "DBSIZE"] {
+            let expected = QueryAnswer::Reply(read(look).execute(&model));
+            assert_eq!(second.query(look), expected, "{look}, leaders at {changes_at:?}");
+        }
+        assert_eq!(first.rows_left(), 0);
+    }
+}

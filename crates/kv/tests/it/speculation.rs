@@ -1,0 +1,375 @@
+//! Speculative execution and effects replication. A "script" in these tests is a list of requests,
+//! passed as its arguments.
+
+use bytes::Bytes;
+use kontiki_kv::command::scripts::{self, Eval, Source};
+use kontiki_kv::command::{self, Parsed, parse};
+use kontiki_kv::{
+    Access, Base, Interpreter, KeyRow, KeyView, Machine, MemStore, Proposal, Reply, Speculation,
+    Store, TxnId, TxnStep, Verdict, speculate,
+};
+use kontiki_types::{Index, LogTime, Seq, Slot};
+
+use crate::ownership::Hands;
+use crate::support::group::{Group, WINDOW, Write, args, bulk, done};
+use crate::support::requests::{FAMILIES, Random, request};
+
+/// The separator between the words of a request.
+const SPACE: u8 = 0x1f;
+
+struct Applied<'a>(&'a Machine<MemStore>);
+
+impl Base for Applied<'_> {
+    fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
+        self.0.look(look).is_ok()
+    }
+}
+
+/// The applied state of a store that exceeds `maxmemory`.
+struct Full<'a>(Applied<'a>);
+
+impl Base for Full<'_> {
+    fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
+        self.0.look(look)
+    }
+
+    fn is_full(&self) -> bool {
+        true
+    }
+}
+
+/// An interpreter that executes a script's arguments as requests.
+struct Requests;
+
+impl Interpreter for Requests {
+    fn run(&mut self, script: &Eval, rehearsal: &mut Speculation<'_>) -> Reply {
+        let replies = script.args.iter().map(|request| {
+            if request[..] == *b"IGNORE-LIMIT" {
+                rehearsal.ignore_limit();
+                return Reply::Ok;
+            }
+            let words: Vec<Bytes> =
+                request.split(|byte| *byte == SPACE).map(Bytes::copy_from_slice).collect();
+            match parse(&words, 7) {
+                Ok(command) => rehearsal.carry_out(&command),
+                Err(error) => error,
+            }
+        });
+        Reply::Array(replies.collect())
+    }
+}
+
+fn script(requests: &[Vec<Bytes>]) -> command::Write {
+    let join = |words: &Vec<Bytes>| Bytes::from(words.join(&SPACE));
+    let args = requests.iter().map(join).collect();
+    let source = Source::Text(Bytes::new());
+    Eval { source, keys: Vec::new(), args, only_reads: false, database: 0, user: None }.into()
+}
+
+/// Builds a client's script from requests with space-separated words.
+pub fn write(connection: u64, requests: &[&str]) -> Write {
+    let requests: Vec<_> = requests.iter().map(|request| args(request)).collect();
+    Write::of(connection, 1, Slot::of(b"a"), &script(&requests))
+}
+
+/// Executes the writes speculatively on the current state, and returns their entry. All of them
+/// must succeed.
+fn entry(group: &Group, now: u64, writes: &[Write]) -> Proposal {
+    entry_over(&Applied(&group.machine), now, writes)
+}
+
+pub fn entry_over(base: &dyn Base, now: u64, writes: &[Write]) -> Proposal {
+    let writes: Vec<Bytes> =
+        writes.iter().map(|write| write.clone().proposal().to_bytes()).collect();
+    // Room for a reply with the longest string, plus overhead.
+    const BYTES_MAX: usize = 16 << 20;
+    let (entry, fates) = speculate(base, &mut Requests, LogTime(now), BYTES_MAX, &writes);
+    assert!(fates.iter().all(Result::is_ok));
+    let proposal = Proposal::decode(&entry.expect("an entry").proposal).unwrap();
+    Proposal { stamp: LogTime(now), ..proposal }
+}
+
+fn replies(replies: impl IntoIterator<Item = Reply>) -> Verdict {
+    done(Reply::Array(replies.into_iter().collect()))
+}
+
+fn numbers<const N: usize>(numbers: [i64; N]) -> Verdict {
+    replies(numbers.map(Reply::Integer))
+}
+
+#[test]
+fn a_rehearsed_write_takes_effect_once_and_is_answered_the_same() {
+    let mut group = Group::new();
+    group.run("SET a 5");
+    let entry = entry(&group, 0, &[write(1, &["INCR a", "SET b x"])]);
+    assert_eq!(group.query("GET a"), bulk("5"));
+    let expected = replies([Reply::Integer(6), Reply::Ok]);
+    assert_eq!(group.apply(&[entry.clone(), entry.clone()]), [expected.clone(), expected.clone()]);
+    group.run("SET a 100");
+    // The reply was lost, so the script is rerun. The result of the first run must win.
+    let again = self::entry(&group, 0, &[write(1, &["INCR a", "SET b x"])]);
+    assert_eq!(group.apply(&[again]), [expected]);
+    assert_eq!(group.query("MGET a b"), Reply::Array(vec![bulk("100"), bulk("x")]));
+}
+
+#[test]
+fn what_has_changed_since_leaves_it_without_effect() {
+    for (change, is_stale) in [
+        ("SET a 1", true),
+        ("DEL a", true),
+        ("PEXPIRE a 5000", true),
+        ("SET absent x", true),
+        ("SET written x", false),
+        ("SET {a}other x", false),
+        ("DEL {absent}other", false),
+    ] {
+        let mut group = Group::new();
+        for request in ["SET a 1", "SET {absent}other 1", "SET written 1"] {
+            group.run(request);
+        }
+        let requests = ["GET a", "EXISTS absent", "SET written 2", "SET new 1"];
+        let entry = entry(&group, 0, &[write(1, &requests)]);
+        group.run(change);
+        let verdict = group.write(entry);
+        assert_eq!(verdict == Verdict::Stale, is_stale, "{change}: {verdict:?}");
+        assert_eq!(group.query("EXISTS new"), Reply::Integer(i64::from(!is_stale)));
+    }
+}
+
+#[test]
+fn each_script_says_for_itself_that_it_ignores_the_limit() {
+    let group = Group::new();
+    let needs_memory = |scripts: &[&[&str]]| {
+        let write =
+            |(at, script): (usize, &&[&str])| write(at as u64, script).proposal().to_bytes();
+        let writes: Vec<Bytes> = scripts.iter().enumerate().map(write).collect();
+        let entry =
+            speculate(&Applied(&group.machine), &mut Requests, LogTime(0), 1 << 20, &writes).0;
+        entry.expect("an entry").needs_memory
+    };
+    assert!(needs_memory(&[&["SET a 1"]]) && !needs_memory(&[&["DEL a", "GET a"]]));
+    assert!(!needs_memory(&[&["IGNORE-LIMIT", "SET a 1"], &["GET a"]]));
+    assert!(needs_memory(&[&["IGNORE-LIMIT", "SET a 1"], &["SET a 2"]]));
+}
+
+/// Returns an EXEC of `commands` by a client that has watched keys at these versions.
+fn exec(connection: u64, watched: &[(&'static str, u64)], commands: &[command::Write]) -> Write {
+    let watched = watched.iter().map(|&(key, version)| (key.into(), version)).collect();
+    let commands = commands.iter().cloned().map(Parsed::Write).collect();
+    Write::of(connection, 1, Slot::of(b"a"), &scripts::exec(watched, commands))
+}
+
+#[test]
+fn watch_sees_earlier_writes_of_the_same_batch() {
+    for (earlier, aborts) in
+        [("INCR w", true), ("DEL w", true), ("FLUSHALL", true), ("GET w", false), ("INCR b", false)]
+    {
+        let mut group = Group::new();
+        group.run("SET w 1");
+        let watching = exec(2, &[("w", group.version("w"))], &[script(&[args("INCR a")])]);
+        let entry = entry(&group, 0, &[write(1, &[earlier]), watching]);
+        assert_eq!(group.apply(&[entry])[1] == done(Reply::NilArray), aborts, "{earlier}");
+        assert_eq!(group.query("EXISTS a"), Reply::Integer(i64::from(!aborts)), "{earlier}");
+    }
+}
+
+#[test]
+fn watch_waits_for_a_key_that_a_cross_group_write_has_locked() {
+    let mut group = Group { machine: Hands::over(MemStore::new()), log: Vec::new() };
+    group.run("SET w 1");
+    let watching = exec(2, &[("w", group.version("w"))], &[script(&[args("INCR a")])]);
+    let id = TxnId { client: watching.request.client, seq: Seq(9) };
+    let step = |connection, step| {
+        let step = command::Write::Joint { step: Box::new(step) };
+        Write::of(connection, 1, Slot::of(b"w"), &step).proposal()
+    };
+    let lock = TxnStep::Hold {
+        id,
+        home: Slot::of(b"elsewhere"),
+        deadline: LogTime(WINDOW),
+        keys: vec!["w".into()],
+        unread: Vec::new(),
+        watched: Vec::new(),
+        frees: false,
+        stamp: None,
+    };
+    group.write(step(3, lock));
+    let early = entry(&group, 0, std::slice::from_ref(&watching));
+    assert!(matches!(group.write(early), Verdict::Closed { .. }));
+    assert!(group.machine.effective_scripts().is_empty());
+    let keys = vec![("w".into(), Some(None))];
+    group.write(step(4, TxnStep::Release { id, keys, record: None }));
+    assert_eq!(group.write(entry(&group, 0, &[watching])), done(Reply::NilArray));
+}
+
+#[test]
+fn only_the_entry_that_executes_a_script_is_effective() {
+    let mut group = Group::new();
+    let [first, stale] = [1, 2].map(|client| entry(&group, 0, &[write(client, &["INCR a"])]));
+    assert_eq!(
+        group.apply(&[first.clone(), stale, first.clone()]),
+        [numbers([1]), Verdict::Stale, numbers([1])]
+    );
+    assert_eq!(group.machine.effective_scripts(), [Index(1)]);
+    assert_eq!(group.write(first), numbers([1]));
+    assert!(group.machine.effective_scripts().is_empty());
+}
+
+#[test]
+fn a_full_store_refuses_only_the_first_write_of_each_script() {
+    let mut group = Group::new();
+    group.run("RPUSH queue job");
+    let oom = || Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".into());
+    let pop = || script(&[args("LPOP queue")]);
+    let writes = [
+        write(1, &["LLEN queue", "RPUSH queue more", "INCR sent"]),
+        // A plain command that needs memory aborts the whole transaction.
+        exec(2, &[], &[pop(), crate::support::group::write("INCR sent")]),
+        write(3, &["LPOP queue", "INCR done"]),
+        exec(4, &[], &[pop(), script(&[args("INCR sent")])]),
+    ];
+    let entry = entry_over(&Full(Applied(&group.machine)), 0, &writes);
+    assert_eq!(
+        group.apply(&[entry]),
+        [
+            replies([Reply::Integer(1), oom(), oom()]),
+            done(oom()),
+            replies([bulk("job"), Reply::Integer(1)]),
+            replies([Reply::Array(vec![Reply::Nil]), Reply::Array(vec![oom()])]),
+        ]
+    );
+    assert_eq!(group.query("MGET done sent"), Reply::Array(vec![bulk("1"), Reply::Nil]));
+}
+
+#[test]
+fn writes_that_are_rehearsed_together_see_each_other() {
+    let mut group = Group::new();
+    let writes = [1, 2, 3].map(|connection| write(connection, &["INCR a"]));
+    let entry = entry(&group, 0, &writes);
+    assert_eq!(group.apply(&[entry]), [numbers([1]), numbers([2]), numbers([3])]);
+    assert_eq!(group.query("GET a"), bulk("3"));
+}
+
+#[test]
+fn if_one_was_carried_out_before_the_others_come_again() {
+    let mut group = Group::new();
+    let [one, two] = [1, 2].map(|connection| write(connection, &["INCR a"]));
+    let before = entry(&group, 0, std::slice::from_ref(&one));
+    let both = entry(&group, 0, &[one, two.clone()]);
+    assert_eq!(group.apply(&[before, both]), [numbers([1]), numbers([1]), Verdict::Stale]);
+    let again = entry(&group, 0, &[two]);
+    assert_eq!(group.write(again), numbers([2]));
+}
+
+#[test]
+fn a_write_that_follows_another_may_be_in_the_same_entry() {
+    let mut group = Group::new();
+    let follower = |after| {
+        let mut second = write(1, &["APPEND a 2"]).low(1).after(after);
+        second.request.seq = Seq(after + 1);
+        second
+    };
+    let missing = entry(&group, 0, &[follower(1)]);
+    assert_eq!(group.write(missing), Verdict::SentBack);
+    let both = entry(&group, 0, &[write(1, &["APPEND a 1"]), follower(1)]);
+    assert_eq!(group.apply(&[both]), [numbers([1]), numbers([2])]);
+    assert_eq!(group.query("GET a"), bulk("12"));
+}
+
+#[test]
+fn what_depends_on_all_keys_has_to_follow_directly() {
+    for (between, is_stale) in [(None, false), (Some("SET far x"), true)] {
+        let mut group = Group::new();
+        group.run("SET a 1");
+        let entry = entry(&group, 0, &[write(1, &["SET b 1", "DBSIZE"])]);
+        if let Some(request) = between {
+            group.run(request);
+        }
+        let expected =
+            if is_stale { Verdict::Stale } else { replies([Reply::Ok, Reply::Integer(2)]) };
+        assert_eq!(group.write(entry), expected);
+    }
+}
+
+/// Time is frozen during a script, so a key with a 1 ms TTL lives until the script ends, even if
+/// the entry is applied much later.
+#[test]
+fn commands_run_at_the_time_of_the_rehearsal() {
+    let mut group = Group::new();
+    let entry = entry(&group, 1_000, &[write(1, &["SET a 1 PX 1", "APPEND a 2"]).at(1_000)]);
+    group.tick(1_500);
+    assert_eq!(group.write(entry), replies([Reply::Ok, Reply::Integer(2)]));
+    assert_eq!(group.query("EXISTS a"), Reply::Integer(0));
+    group.tick(1_500);
+    assert_eq!(contents(&group.machine), []);
+}
+
+#[test]
+fn a_key_that_ended_in_between_is_a_change() {
+    let mut group = Group::new();
+    group.run("SET a 1 PX 10");
+    let early = entry(&group, 5, &[write(1, &["INCR a"])]);
+    group.tick(10);
+    assert_eq!(group.write(early), Verdict::Stale);
+    let late = entry(&group, 10, &[write(1, &["INCR a"])]);
+    assert_eq!(group.write(late), numbers([1]));
+}
+
+fn contents(machine: &Machine<MemStore>) -> Vec<KeyRow> {
+    let view = machine.store().view().unwrap();
+    let view = KeyView::open(view, machine.applied()).unwrap();
+    view.page(b"", 0, u64::MAX, None, u64::MAX).unwrap().rows
+}
+
+/// Random requests of all kinds must have the same results in a script as in a transaction.
+#[test]
+fn a_script_does_what_a_transaction_does() {
+    let mut random = Random(11);
+    let (mut scripted, mut plain) = (Group::new(), Group::new());
+    let mut now = 1_000_000;
+    for round in 1..3_000 {
+        now += random.below(3) * 500;
+        // Tick, as the leader does when a key expires.
+        scripted.tick(now);
+        plain.tick(now);
+        let family = &FAMILIES[random.below(FAMILIES.len() as u64) as usize];
+        let mut requests: Vec<_> =
+            (0..1 + random.below(6)).map(|_| request(family, &mut random)).collect();
+        if random.below(20) == 0 {
+            requests.push(args("FLUSHALL"));
+        }
+        if random.below(10) == 0 {
+            requests.push(args(["DBSIZE", "KEYS *", "SCAN 0 COUNT 100"][random.below(3) as usize]));
+        }
+        requests.retain(|words| !words.iter().any(|word| word.contains(&SPACE)));
+        let commands: Vec<Result<Parsed, Reply>> =
+            requests.iter().map(|words| parse(words, 7)).collect();
+        let slot = Slot::of(b"a");
+        let write = Write::of(round, 1, slot, &script(&requests)).at(now);
+        let Verdict::Done(Reply::Array(ours)) = scripted.write(entry(&scripted, now, &[write]))
+        else {
+            panic!("round {round}: {requests:?}")
+        };
+        let known = commands.iter().filter_map(|command| command.clone().ok()).collect();
+        let exec = command::Write::Exec { watched: Vec::new(), commands: known };
+        let exec = Write::of(round, 1, slot, &exec).at(now).proposal();
+        let Verdict::Done(Reply::Array(theirs)) = plain.write(exec) else { panic!("{round}") };
+        let mut theirs = theirs.into_iter();
+        for ((ours, command), words) in ours.into_iter().zip(commands).zip(&requests) {
+            let expected = command.map_or_else(|error| error, |_| theirs.next().unwrap());
+            // Our reply has been through the log, so round-trip the expected one too.
+            let mut bytes = Vec::new();
+            expected.encode(&mut bytes);
+            let expected = Reply::decode(&bytes.into()).unwrap();
+            // A script may pick a different key, because it orders its own uncommitted writes
+            // differently.
+            if words[0].eq_ignore_ascii_case(b"RANDOMKEY") && matches!(expected, Reply::Bulk(_)) {
+                assert!(matches!(ours, Reply::Bulk(_)), "round {round}: {ours:?}");
+                continue;
+            }
+            assert_eq!(ours, expected, "round {round}: {words:?} of {requests:?}");
+        }
+        let (ours, theirs) = (contents(&scripted.machine), contents(&plain.machine));
+        assert_eq!(ours, theirs, "round {round}: {requests:?}");
+    }
+}

@@ -1,0 +1,178 @@
+//! Lazy loading: commands on large collections read only the pages that they need.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use kontiki_kv::{
+    Access, Asked, Base, Machine, MemStore, MemView, PageRows, Proposal, QueryAnswer, Reply, Row,
+    Store, StoreError, Verdict, WriteSet,
+};
+use kontiki_types::{Index, LogId, LogTime, Term};
+
+use crate::speculation::{entry_over, write};
+use crate::support::group::{Group, bulk, read};
+
+/// The number of elements per large collection, which yields over 900 pages.
+const ELEMENTS: usize = 30_000;
+
+/// A store that counts page reads.
+struct Counting {
+    rows: MemStore,
+    pages: Arc<AtomicUsize>,
+}
+
+#[derive(Debug)]
+struct CountingPages(Arc<dyn PageRows>, Arc<AtomicUsize>);
+
+impl PageRows for CountingPages {
+    fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.get(key)
+    }
+
+    fn has_failed(&self, error: StoreError) {
+        self.0.has_failed(error);
+    }
+}
+
+impl Store for Counting {
+    type View = MemView;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
+        self.rows.get(key)
+    }
+
+    fn page_rows(&self) -> Option<Arc<dyn PageRows>> {
+        Some(Arc::new(CountingPages(self.rows.page_rows()?, Arc::clone(&self.pages))))
+    }
+
+    fn page_failure(&self) -> Option<StoreError> {
+        self.rows.page_failure()
+    }
+
+    fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        self.rows.range(from, to, limit)
+    }
+
+    fn commit(&mut self, batch: &mut WriteSet, applied: LogId) -> Result<(), StoreError> {
+        self.rows.commit(batch, applied)
+    }
+
+    fn applied(&self) -> LogId {
+        self.rows.applied()
+    }
+
+    fn view(&self) -> Result<MemView, StoreError> {
+        self.rows.view()
+    }
+}
+
+/// A replica after a restart: no page is in memory.
+struct Cold(Machine<Counting>);
+
+impl Cold {
+    fn of(group: &Group) -> Self {
+        let rows = group.machine.store().rows();
+        let mut rows: WriteSet =
+            rows.map(|(key, row)| (key.clone(), Some(row.to_bytes().into()))).collect();
+        let mut store = Counting { rows: MemStore::new(), pages: Arc::default() };
+        store.commit(&mut rows, group.machine.applied()).unwrap();
+        Self(Machine::open(store).unwrap())
+    }
+
+    /// Returns how many pages were read since the last call.
+    fn pages(&self) -> usize {
+        self.0.store().pages.swap(0, Ordering::Relaxed)
+    }
+
+    fn apply(&mut self, proposal: &Proposal) -> Verdict {
+        let id = LogId::new(Term(1), self.0.applied().index.next());
+        let mut outcomes = Vec::new();
+        self.0.apply(&[(id, Some(proposal.to_bytes()))], &mut outcomes).unwrap();
+        outcomes.remove(0).verdict
+    }
+}
+
+impl Base for Cold {
+    fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
+        self.0.look(look).is_ok()
+    }
+}
+
+/// Runs `command` with the arguments that `each` gives for every element.
+fn fill(group: &mut Group, command: &str, each: impl Fn(usize, String) -> String) {
+    let all: Vec<_> = (0..ELEMENTS).map(|at| each(at, format!("element-number-{at:06}"))).collect();
+    for some in all.chunks(5000) {
+        group.run(&format!("{command} {}", some.join(" ")));
+    }
+}
+
+#[test]
+fn a_selective_search_reads_few_pages_and_a_wide_one_runs_in_the_background() {
+    let mut group = Group::new();
+    fill(&mut group, "RPUSH list", |_, element| element);
+    fill(&mut group, "SADD set", |_, element| element);
+    // A grid of 200 by 150 points, a tenth of a degree apart.
+    let tenths = |tenths: usize| tenths as f64 / 10.0;
+    fill(&mut group, "GEOADD geo", |at, element| {
+        format!("{} {} {element}", tenths(at % 200), tenths(at / 200))
+    });
+    group.run("SADD few element-number-000007 element-number-020000 other");
+    let cold = Cold::of(&group);
+    let ask = |request| cold.0.ask(&read(request), LogTime(0)).unwrap();
+    let expected = |request| group.machine.query(&read(request), LogTime(0)).unwrap();
+    for request in [
+        "LPOS list element-number-000100",
+        "LPOS list element-number-029900 RANK -1",
+        "LPOS list absent COUNT 0 MAXLEN 100",
+        "SINTERCARD 2 set few",
+        "SINTERCARD 2 set set LIMIT 10",
+        "SINTER set few",
+        "ZINTERCARD 2 geo few",
+        "ZINTERCARD 2 geo set LIMIT 10",
+        "ZINTER 2 few geo",
+        "GEOSEARCH geo FROMLONLAT 10 7 BYRADIUS 20 km ASC",
+        "GEOSEARCH geo FROMMEMBER element-number-015100 BYBOX 30 30 km",
+        "GEOSEARCH geo FROMLONLAT 10 7 BYRADIUS 5000 km COUNT 3 ANY",
+        "GEORADIUS geo 10 7 20 km",
+        "GEORADIUSBYMEMBER_RO geo element-number-015100 20 km",
+    ] {
+        let Asked::Answer(answer) = ask(request) else { panic!("{request} was offloaded") };
+        let pages = cold.pages();
+        assert!((1..200).contains(&pages), "{request}: {pages} pages");
+        assert_eq!(answer, expected(request), "{request}");
+    }
+    for request in [
+        "LPOS list absent",
+        "LPOS list element-number-000100 COUNT 0",
+        "SINTERCARD 2 set set",
+        "ZINTERCARD 2 geo set",
+        "GEOSEARCH geo FROMLONLAT 10 7 BYRADIUS 5000 km COUNT 3",
+    ] {
+        let Asked::Aside(aside) = ask(request) else { panic!("{request} was not offloaded") };
+        assert_eq!(QueryAnswer::Reply(aside.answer().unwrap()), expected(request), "{request}");
+    }
+}
+
+#[test]
+fn a_script_loads_a_collection_only_to_read_its_elements() {
+    let mut group = Group::new();
+    fill(&mut group, "RPUSH list", |_, element| element);
+    let mut cold = Cold::of(&group);
+    for requests in [
+        &["EXISTS list", "TYPE list", "EXPIRE list 100", "TTL list", "PERSIST list"][..],
+        &["UNLINK list"],
+        &["SET list value"],
+        &["COPY list copy", "RENAME list other", "MOVE other 1"],
+    ] {
+        entry_over(&cold, 0, &[write(1, requests)]);
+        assert_eq!(cold.pages(), 0, "{requests:?}");
+    }
+    let renames = write(1, &["RENAME list other"]);
+    let entry = entry_over(&cold, 0, &[renames, write(2, &["RPOP other"])]);
+    assert!(cold.0.takes_long(&entry.to_bytes()));
+    assert_eq!(cold.apply(&entry), Verdict::Done(Reply::Array(vec![Reply::Ok])));
+    let last = cold.0.query(&read("LINDEX other -1"), LogTime(0)).unwrap();
+    assert_eq!(last, QueryAnswer::Reply(bulk("element-number-029998")));
+}

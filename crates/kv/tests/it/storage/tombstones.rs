@@ -1,0 +1,161 @@
+//! Scan costs in a store with many tombstones. An LSM engine steps over them until compaction, and
+//! each seek costs as much as dozens of rows.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use kontiki_kv::{
+    Machine, MemStore, MemView, Proposal, Row, SizeEstimate, SizeEstimator, Store, StoreError,
+    WriteSet,
+};
+use kontiki_types::{Index, LogId, LogTime, SLOTS, Slot, Term};
+
+use crate::support::group::{Group, Write};
+
+const KEYS: u64 = 2000;
+
+/// A store that keeps a tombstone for each deleted row.
+#[derive(Default)]
+struct Worn {
+    rows: MemStore,
+    deleted: BTreeSet<Bytes>,
+    reads: Arc<Reads>,
+}
+
+/// The number of range reads, and of tombstones that they stepped over.
+#[derive(Default)]
+struct Reads {
+    count: AtomicUsize,
+    deleted: AtomicUsize,
+}
+
+impl Reads {
+    fn take(&self) -> (usize, usize) {
+        (self.count.swap(0, Ordering::Relaxed), self.deleted.swap(0, Ordering::Relaxed))
+    }
+}
+
+impl Store for Worn {
+    type View = MemView;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Row>, StoreError> {
+        self.rows.get(key)
+    }
+
+    fn range(&self, from: &[u8], to: &[u8], limit: usize) -> Result<Vec<(Bytes, Row)>, StoreError> {
+        let found = self.rows.range(from, to, limit)?;
+        let last = found.last().filter(|_| found.len() == limit).map(|(last, _)| &last[..]);
+        let bounds = (Bound::Included(from), Bound::Excluded(last.unwrap_or(to)));
+        let deleted = if from < to { self.deleted.range::<[u8], _>(bounds).count() } else { 0 };
+        self.reads.count.fetch_add(1, Ordering::Relaxed);
+        self.reads.deleted.fetch_add(deleted, Ordering::Relaxed);
+        Ok(found)
+    }
+
+    fn commit(&mut self, batch: &mut WriteSet, applied: LogId) -> Result<(), StoreError> {
+        for (key, row) in batch.iter() {
+            match row {
+                Some(_) => self.deleted.remove(key),
+                None => self.deleted.insert(key.clone()),
+            };
+        }
+        self.rows.commit(batch, applied)
+    }
+
+    fn applied(&self) -> LogId {
+        self.rows.applied()
+    }
+
+    fn view(&self) -> Result<MemView, StoreError> {
+        self.rows.view()
+    }
+}
+
+fn apply(machine: &mut Machine<Worn>, proposals: impl Iterator<Item = Proposal>) {
+    let first = machine.applied().index.0 + 1;
+    let ids = (first..).map(|index| LogId::new(Term(1), Index(index)));
+    let entries: Vec<_> = ids.zip(proposals.map(|proposal| Some(proposal.to_bytes()))).collect();
+    machine.apply(&entries, &mut Vec::new()).unwrap();
+}
+
+#[test]
+fn what_was_deleted_is_not_stepped_over_and_neighbours_are_read_together() {
+    let reads = Arc::new(Reads::default());
+    let store = Worn { reads: Arc::clone(&reads), ..Worn::default() };
+    let mut machine = Machine::open(store).unwrap();
+    machine.leave_litter(true);
+    let slots: Vec<Slot> = (0..SLOTS).filter_map(Slot::new).collect();
+    for life in 0..3 {
+        let set = |number| Write::new(life * KEYS + number, 1, &format!("SET key:{number} value"));
+        apply(&mut machine, (0..KEYS).map(|number| set(number).proposal()));
+        reads.take();
+        let mut weighing = SizeEstimator::default();
+        let weighed = machine.weigh(&slots, &mut weighing, u64::MAX, usize::MAX).unwrap();
+        assert_eq!(weighed, SizeEstimate::Light);
+        let (count, deleted) = reads.take();
+        assert_eq!(deleted, 0, "to find what lives, in life {life}");
+        assert!(life > 0 || count < 100, "{count} readings of {KEYS} keys");
+
+        apply(&mut machine, [Write::new(1 << 20 | life, 1, "FLUSHALL").proposal()].into_iter());
+        reads.take();
+        let mut steps = 1;
+        while machine.tidy().unwrap() {
+            steps += 1;
+        }
+        let (count, deleted) = reads.take();
+        assert_eq!(deleted, 0, "to find what is to be deleted, in life {life}");
+        assert!(life > 0 || count < 100, "{count} readings to delete {KEYS} rows");
+        assert!(count <= 9 * steps, "{count} readings in {steps} steps");
+        assert_eq!(machine.dead_rows().unwrap(), 0);
+    }
+}
+
+#[test]
+fn mass_expiry_does_not_rescan_the_keys_that_it_has_deleted() {
+    const EXPIRING: u64 = 5000;
+    let reads = Arc::new(Reads::default());
+    let store = Worn { reads: Arc::clone(&reads), ..Worn::default() };
+    let mut machine = Machine::open(store).unwrap();
+    let set = |number| Write::new(number, 1, &format!("SET key:{number} value PXAT 100"));
+    apply(&mut machine, (0..EXPIRING).map(|number| set(number).proposal()));
+    let mut client = EXPIRING;
+    while machine.next_due().is_some() {
+        client += 1;
+        reads.take();
+        let write = Write::new(client, 1, "SET other value").at(200).proposal();
+        apply(&mut machine, [Proposal::tick(LogTime(200)), write].into_iter());
+        machine.key_counts().unwrap();
+        let (count, deleted) = reads.take();
+        assert!(count < 8 && deleted == 0, "{count} range reads over {deleted} tombstones");
+    }
+    assert_eq!((machine.expired(), machine.key_counts().unwrap().keys), (EXPIRING, 1));
+}
+
+/// The expiry cursor is lost on restart, so it must not affect which rows are deleted.
+#[test]
+fn expiry_deletes_the_same_rows_with_and_without_restarts() {
+    let elements = vec!["x".repeat(1000); 40].join(" ");
+    let mut group = Group::new();
+    for number in 0..200 {
+        match number % 10 {
+            0 => group.run(&format!("RPUSH key:{number} {elements}")),
+            _ => group.run(&format!("SET key:{number} value")),
+        };
+        group.run(&format!("PEXPIREAT key:{number} 100"));
+    }
+    let mut restarted = Group::over(group.machine.store().clone());
+    for client in 0..100 {
+        // Rows are inserted into the range that the cursor has passed only while log time equals
+        // the expiry.
+        let request = if client % 3 == 0 { "SET new value PXAT 100" } else { "SET other value" };
+        let write = Write::new(client, 1, request).at(100).proposal();
+        group.write(write.clone());
+        restarted.write(write);
+        assert_eq!((group.hash(), group.rows()), (restarted.hash(), restarted.rows()));
+        restarted.machine = restarted.reopened();
+    }
+    assert_eq!(group.machine.next_due(), None);
+}
