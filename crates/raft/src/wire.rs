@@ -44,7 +44,7 @@ use alloc::vec::Vec;
 use core::fmt;
 use core::ops::Range;
 
-use kontiki_types::{Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term};
+use kontiki_types::{ByteReader, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term};
 
 use crate::{
     AppendResult, Base, Body, Entry, EntryData, HardState, MEMBERS_MAX, Membership, Message,
@@ -176,7 +176,7 @@ pub fn decode_message<P>(
     buf: &[u8],
     mut make: impl FnMut(Range<usize>) -> P,
 ) -> Result<Message<P>, DecodeError> {
-    let mut reader = Reader { buf, at: 0 };
+    let mut reader = Reader(ByteReader::new(buf));
     let version = reader.u8()?;
     if version != VERSION {
         return Err(DecodeError::Version(version));
@@ -207,8 +207,8 @@ pub fn decode_message<P>(
             meta: Box::new(reader.snapshot_meta()?),
             offset: reader.u64()?,
             data: {
-                let range = reader.bytes()?;
-                reader.slice(range).into()
+                let length = reader.u32()?;
+                reader.take(length)?.into()
             },
         },
         11 => Body::SnapshotReply {
@@ -233,7 +233,7 @@ pub fn decode_message<P>(
         18 => Body::Wake,
         _ => return Err(DecodeError::Invalid("message kind")),
     };
-    if reader.at < buf.len() {
+    if !reader.0.is_empty() {
         return Err(DecodeError::Trailing);
     }
     Ok(Message { from, to, term, body })
@@ -403,10 +403,8 @@ fn put_data<P: AsRef<[u8]>>(data: &EntryData<P>, out: &mut Vec<u8>) {
 /// The minimum encoded size of an entry in an append: its term and kind.
 const ENTRY_BYTES_MIN: usize = 9;
 
-struct Reader<'a> {
-    buf: &'a [u8],
-    at: usize,
-}
+/// A decoder for the format's fields. Positions are relative to the start of the caller's buffer.
+struct Reader<'a>(ByteReader<'a>);
 
 impl<'a> Reader<'a> {
     fn at<T>(
@@ -414,52 +412,35 @@ impl<'a> Reader<'a> {
         at: &mut usize,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<T, DecodeError> {
-        let mut reader = Self { buf, at: *at };
+        let mut reader = Self(ByteReader::new(buf));
+        reader.take(*at)?;
         let value = read(&mut reader)?;
-        *at = reader.at;
+        *at = reader.0.position();
         Ok(value)
     }
 
-    fn left(&self) -> usize {
-        self.buf.len().saturating_sub(self.at)
-    }
-
-    fn range(&mut self, length: usize) -> Result<Range<usize>, DecodeError> {
-        if length > self.left() {
-            return Err(DecodeError::Short);
-        }
-        let range = self.at..self.at + length;
-        self.at = range.end;
-        Ok(range)
-    }
-
-    fn slice(&self, range: Range<usize>) -> &'a [u8] {
-        self.buf.get(range).unwrap_or(&[])
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let range = self.range(N)?;
-        self.slice(range).try_into().map_err(|_| DecodeError::Short)
+    fn take(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
+        self.0.take(length).ok_or(DecodeError::Short)
     }
 
     fn u8(&mut self) -> Result<u8, DecodeError> {
-        Ok(u8::from_le_bytes(self.array()?))
+        self.0.u8().ok_or(DecodeError::Short)
     }
 
     fn u16(&mut self) -> Result<usize, DecodeError> {
-        Ok(u16::from_le_bytes(self.array()?).into())
+        self.0.u16_le().map(usize::from).ok_or(DecodeError::Short)
     }
 
     fn u32(&mut self) -> Result<usize, DecodeError> {
-        usize::try_from(u32::from_le_bytes(self.array()?)).map_err(|_| DecodeError::Short)
+        self.0.u32_le().and_then(|number| usize::try_from(number).ok()).ok_or(DecodeError::Short)
     }
 
     fn u64(&mut self) -> Result<u64, DecodeError> {
-        Ok(u64::from_le_bytes(self.array()?))
+        self.0.u64_le().ok_or(DecodeError::Short)
     }
 
     fn u128(&mut self) -> Result<u128, DecodeError> {
-        Ok(u128::from_le_bytes(self.array()?))
+        self.0.u128_le().ok_or(DecodeError::Short)
     }
 
     fn flag(&mut self) -> Result<bool, DecodeError> {
@@ -476,7 +457,9 @@ impl<'a> Reader<'a> {
 
     fn bytes(&mut self) -> Result<Range<usize>, DecodeError> {
         let length = self.u32()?;
-        self.range(length)
+        let start = self.0.position();
+        self.take(length)?;
+        Ok(start..start + length)
     }
 
     fn member(&mut self) -> Result<Member, DecodeError> {
@@ -527,7 +510,7 @@ impl<'a> Reader<'a> {
     ) -> Result<Body<P>, DecodeError> {
         let (session, prev, commit) = (self.u64()?, self.log_id()?, self.index()?);
         let count = self.u32()?;
-        if count > self.left() / ENTRY_BYTES_MIN {
+        if count > self.0.remaining().len() / ENTRY_BYTES_MIN {
             return Err(DecodeError::Short);
         }
         let mut entries = Vec::with_capacity(count);

@@ -22,7 +22,9 @@ use bytes::Bytes;
 use kontiki_raft::{Message, wire};
 use kontiki_session::types::{ClientKind, NodeInfo, Readiness};
 use kontiki_shard::Configuration;
-use kontiki_types::{ClientId, ClusterVersion, GroupId, Incarnation, LogTime, NodeId, Seq, Slot};
+use kontiki_types::{
+    ByteReader, ClientId, ClusterVersion, GroupId, Incarnation, LogTime, NodeId, Seq, Slot,
+};
 use thiserror::Error;
 
 pub use forwarded::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
@@ -405,9 +407,7 @@ impl Frame {
     fn work(&mut self, end: usize) -> Result<Vec<(Slot, u32)>, FrameError> {
         let mut work = Vec::new();
         while self.at < end {
-            let mut slot = [0; 2];
-            slot.copy_from_slice(self.take(2, end)?);
-            match Slot::new(u16::from_be_bytes(slot)) {
+            match Slot::new(self.u16(end)?) {
                 Some(slot) => work.push((slot, self.u32(end)?)),
                 None => return self.bad("there is no such slot"),
             }
@@ -424,50 +424,48 @@ impl Frame {
         })
     }
 
+    /// Reads one field, which must end at or before `end`.
+    #[inline]
+    fn field<'a, T>(
+        &'a mut self,
+        end: usize,
+        read: impl FnOnce(&mut ByteReader<'a>) -> Option<T>,
+    ) -> Result<T, FrameError> {
+        let mut reader = ByteReader::new(self.bytes.get(self.at..end).unwrap_or_default());
+        let truncated = FrameError::Malformed { at: self.at, what: "the message is truncated" };
+        let value = read(&mut reader).ok_or(truncated)?;
+        self.at += reader.position();
+        Ok(value)
+    }
+
     fn take(&mut self, count: usize, end: usize) -> Result<&[u8], FrameError> {
-        let from = self.at;
-        match from.checked_add(count) {
-            Some(to) if to <= end => {
-                self.at = to;
-                Ok(&self.bytes[from..to])
-            }
-            _ => Err(FrameError::Malformed { at: from, what: "the message is truncated" }),
-        }
+        self.field(end, |reader| reader.take(count))
     }
 
     fn u8(&mut self, end: usize) -> Result<u8, FrameError> {
-        Ok(self.take(1, end)?[0])
+        self.field(end, ByteReader::u8)
     }
 
     fn u16(&mut self, end: usize) -> Result<u16, FrameError> {
-        let mut number = [0; 2];
-        number.copy_from_slice(self.take(2, end)?);
-        Ok(u16::from_be_bytes(number))
+        self.field(end, ByteReader::u16_be)
     }
 
     fn u32(&mut self, end: usize) -> Result<u32, FrameError> {
-        let mut number = [0; 4];
-        number.copy_from_slice(self.take(4, end)?);
-        Ok(u32::from_be_bytes(number))
+        self.field(end, ByteReader::u32_be)
     }
 
     fn u64(&mut self, end: usize) -> Result<u64, FrameError> {
-        let mut number = [0; 8];
-        number.copy_from_slice(self.take(8, end)?);
-        Ok(u64::from_be_bytes(number))
+        self.field(end, ByteReader::u64_be)
     }
 
     fn client(&mut self, end: usize) -> Result<ClientId, FrameError> {
-        let mut bytes = [0; ClientId::BYTES];
-        bytes.copy_from_slice(self.take(ClientId::BYTES, end)?);
-        Ok(ClientId::from_bytes(&bytes))
+        self.field(end, |reader| reader.array().map(ClientId::from_bytes))
     }
 
     fn address(&mut self, end: usize) -> Result<String, FrameError> {
-        let mut length = [0; 2];
-        length.copy_from_slice(self.take(2, end)?);
+        let length = usize::from(self.u16(end)?);
         let at = self.at;
-        let bytes = self.take(usize::from(u16::from_be_bytes(length)), end)?;
+        let bytes = self.take(length, end)?;
         String::from_utf8(bytes.to_vec())
             .map_err(|_| FrameError::Malformed { at, what: "an address is not UTF-8" })
     }

@@ -8,6 +8,8 @@
 //! with their length, and lists with their count. Each record is one entry in the log, which
 //! provides the checksums. Kind numbers are never reused, and an unknown kind is rejected.
 
+use kontiki_types::{ByteReader, put_varint};
+
 use crate::{AttemptId, AttemptRef, Counters, JobId, JobSpec, Outcome, Phase, TaskId, WorkerId};
 
 /// A journal record.
@@ -148,7 +150,7 @@ impl Record {
         if !(STARTED..=COUNTED).contains(kind) {
             return Err(BadRecord::UnknownKind(*kind));
         }
-        let mut bytes = Decoder(rest);
+        let mut bytes = Decoder(ByteReader::new(rest));
         let record = bytes.record(*kind).ok_or(BadRecord::Malformed)?;
         if bytes.0.is_empty() { Ok(record) } else { Err(BadRecord::Malformed) }
     }
@@ -161,12 +163,8 @@ impl Encoder {
         self.0.push(kind);
     }
 
-    fn number(&mut self, mut number: u64) {
-        while number >= 0x80 {
-            self.0.push(number as u8 | 0x80);
-            number >>= 7;
-        }
-        self.0.push(number as u8);
+    fn number(&mut self, number: u64) {
+        put_varint(&mut self.0, number);
     }
 
     fn bytes(&mut self, bytes: &[u8]) {
@@ -215,7 +213,7 @@ impl Encoder {
     }
 }
 
-struct Decoder<'a>(&'a [u8]);
+struct Decoder<'a>(ByteReader<'a>);
 
 impl Decoder<'_> {
     fn record(&mut self, kind: u8) -> Option<Record> {
@@ -239,22 +237,12 @@ impl Decoder<'_> {
         })
     }
 
+    /// Reads a varint, and rejects overlong encodings.
     fn number(&mut self) -> Option<u64> {
-        let mut number = 0_u64;
-        for shift in (0..64).step_by(7) {
-            let (byte, rest) = self.0.split_first()?;
-            self.0 = rest;
-            let bits = u64::from(byte & 0x7f);
-            let placed = bits << shift;
-            if placed >> shift != bits || (*byte == 0 && shift > 0) {
-                return None;
-            }
-            number |= placed;
-            if byte & 0x80 == 0 {
-                return Some(number);
-            }
-        }
-        None
+        let start = self.0.position();
+        let number = self.0.varint().ok()?;
+        let shortest = (number | 1).ilog2() as usize / 7 + 1;
+        (self.0.position() - start == shortest).then_some(number)
     }
 
     fn small(&mut self) -> Option<u32> {
@@ -263,9 +251,7 @@ impl Decoder<'_> {
 
     fn bytes(&mut self) -> Option<&[u8]> {
         let length = usize::try_from(self.number()?).ok()?;
-        let (bytes, rest) = self.0.split_at_checked(length)?;
-        self.0 = rest;
-        Some(bytes)
+        self.0.take(length)
     }
 
     fn text(&mut self) -> Option<String> {

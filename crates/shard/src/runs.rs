@@ -1,9 +1,9 @@
 //! A run-length encoded map from slots to values.
 
-use kontiki_types::{SLOTS, Slot};
+use kontiki_types::{SLOTS, Slot, put_varint};
 
 use crate::SlotSet;
-use crate::wire::{BadBytes, Reader, Wire, put_number};
+use crate::wire::{BadBytes, Reader, Wire};
 
 /// A map with a value for every slot.
 // Invariant: the first run starts at 0, starts increase, and adjacent runs have different values.
@@ -82,9 +82,9 @@ impl<T: Copy + Eq> Runs<T> {
 impl<T: Wire + Copy + Eq> Wire for Runs<T> {
     /// Encodes the number of runs, then each run's length and value.
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(out, self.runs.len() as u64);
+        put_varint(out, self.runs.len() as u64);
         for (first, last, value) in self.iter() {
-            put_number(out, u64::from(last - first) + 1);
+            put_varint(out, u64::from(last - first) + 1);
             value.put(out);
         }
     }

@@ -3,9 +3,9 @@
 use core::fmt;
 use core::str::FromStr;
 
-use kontiki_types::{SLOTS, Slot};
+use kontiki_types::{SLOTS, Slot, put_varint};
 
-use crate::wire::{BadBytes, Reader, Wire, put_number};
+use crate::wire::{BadBytes, Reader, Wire};
 
 /// A subset of the 16384 slots.
 // Invariant: first <= last < SLOTS in each range, and ranges are sorted and never adjacent.
@@ -151,11 +151,11 @@ impl Wire for SlotSet {
     /// Encodes the number of ranges, then each range's distance from the previous one and its
     /// length minus one.
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(out, self.ranges.len() as u64);
+        put_varint(out, self.ranges.len() as u64);
         let mut at = 0;
         for (first, last) in &self.ranges {
-            put_number(out, u64::from(first - at));
-            put_number(out, u64::from(last - first));
+            put_varint(out, u64::from(first - at));
+            put_varint(out, u64::from(last - first));
             at = *last;
         }
     }

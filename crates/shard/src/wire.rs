@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use kontiki_types::{
-    ClientId, Epoch, GroupId, Incarnation, Index, LogId, LogTime, NodeId, Seq, Slot, Term,
+    ByteReader, ClientId, Epoch, GroupId, Incarnation, Index, LogId, LogTime, NodeId, Seq, Slot,
+    Term, VarintError, put_varint,
 };
 
 /// A decoding error.
@@ -39,62 +40,37 @@ pub enum BadBytes {
     Checksum,
 }
 
-/// A cursor over encoded input.
-pub(crate) struct Reader<'a> {
-    rest: &'a [u8],
-}
+/// A [`ByteReader`] that fails with [`BadBytes`].
+pub(crate) struct Reader<'a>(ByteReader<'a>);
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { rest: bytes }
+        Self(ByteReader::new(bytes))
     }
 
     pub(crate) fn take(&mut self, length: usize) -> Result<&'a [u8], BadBytes> {
-        let (taken, rest) = self.rest.split_at_checked(length).ok_or(BadBytes::Short)?;
-        self.rest = rest;
-        Ok(taken)
+        self.0.take(length).ok_or(BadBytes::Short)
     }
 
     pub(crate) fn u8(&mut self) -> Result<u8, BadBytes> {
-        let (first, rest) = self.rest.split_first().ok_or(BadBytes::Short)?;
-        self.rest = rest;
-        Ok(*first)
+        self.0.u8().ok_or(BadBytes::Short)
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], BadBytes> {
-        let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or(BadBytes::Short)?;
-        self.rest = rest;
-        Ok(*taken)
+        self.0.array().copied().ok_or(BadBytes::Short)
     }
 
     pub(crate) fn number(&mut self) -> Result<u64, BadBytes> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8()?;
-            let bits = u64::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
-                break;
-            }
-            number |= bits << shift;
-            if byte & 0x80 == 0 {
-                return Ok(number);
-            }
-        }
-        Err(BadBytes::Broken("a number of more than 64 bits"))
+        self.0.varint().map_err(|error| match error {
+            VarintError::Truncated => BadBytes::Short,
+            VarintError::Overflow => BadBytes::Broken("a number of more than 64 bits"),
+        })
     }
 
     /// Checks that the input is fully consumed.
     pub(crate) fn finish(self) -> Result<(), BadBytes> {
-        if self.rest.is_empty() { Ok(()) } else { Err(BadBytes::TooLong) }
+        if self.0.is_empty() { Ok(()) } else { Err(BadBytes::TooLong) }
     }
-}
-
-pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
 }
 
 /// A type with a binary encoding.
@@ -144,7 +120,7 @@ pub(crate) fn from_checked_bytes<T: Wire>(known: u8, bytes: &[u8]) -> Result<T, 
 
 impl Wire for u64 {
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(out, *self);
+        put_varint(out, *self);
     }
 
     fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
@@ -154,7 +130,7 @@ impl Wire for u64 {
 
 impl Wire for u32 {
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(out, u64::from(*self));
+        put_varint(out, u64::from(*self));
     }
 
     fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
@@ -192,7 +168,7 @@ impl Wire for Bytes {
         // Reserve room for the following fields too, to avoid copying the payload in a
         // reallocation.
         out.reserve(self.len() + 64);
-        put_number(out, self.len() as u64);
+        put_varint(out, self.len() as u64);
         out.extend_from_slice(self);
     }
 
@@ -204,7 +180,7 @@ impl Wire for Bytes {
 
 impl Wire for Slot {
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(out, u64::from(self.get()));
+        put_varint(out, u64::from(self.get()));
     }
 
     fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
@@ -249,7 +225,7 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
 
 impl<T: Wire> Wire for Vec<T> {
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(out, self.len() as u64);
+        put_varint(out, self.len() as u64);
         self.iter().for_each(|value| value.put(out));
     }
 
@@ -265,7 +241,7 @@ impl<T: Wire> Wire for Vec<T> {
 
 impl<T: Wire> Wire for VecDeque<T> {
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(out, self.len() as u64);
+        put_varint(out, self.len() as u64);
         self.iter().for_each(|value| value.put(out));
     }
 
@@ -276,7 +252,7 @@ impl<T: Wire> Wire for VecDeque<T> {
 
 impl<K: Wire + Ord, V: Wire> Wire for BTreeMap<K, V> {
     fn put(&self, out: &mut Vec<u8>) {
-        put_number(out, self.len() as u64);
+        put_varint(out, self.len() as u64);
         for (key, value) in self {
             key.put(out);
             value.put(out);
@@ -366,7 +342,7 @@ mod tests {
     #[test]
     fn a_claimed_length_reserves_nothing() {
         let mut bytes = vec![1];
-        put_number(&mut bytes, u64::MAX);
+        put_varint(&mut bytes, u64::MAX);
         assert_eq!(from_bytes::<Bytes>(1, &bytes), Err(BadBytes::Short));
         assert_eq!(from_bytes::<Vec<u64>>(1, &bytes), Err(BadBytes::Short));
         assert_eq!(from_bytes::<BTreeMap<u64, u64>>(1, &bytes), Err(BadBytes::Short));

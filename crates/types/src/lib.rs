@@ -1,4 +1,4 @@
-//! Kontiki's basic types: ids, log positions, times and hash slots.
+//! Kontiki's basic types: ids, log positions, times, hash slots and a byte reader.
 //!
 //! This is the bottom layer of the workspace: any crate may depend on it, and it has no
 //! dependencies. It is `no_std` with `alloc`, and contains no state machines. The [`injection`]
@@ -7,6 +7,7 @@
 
 extern crate alloc;
 
+mod byte_reader;
 mod cluster_version;
 #[doc(hidden)]
 mod compat;
@@ -19,6 +20,7 @@ mod slot;
 mod split_mix;
 mod time;
 
+pub use byte_reader::{ByteReader, VarintError, put_varint};
 pub use cluster_version::ClusterVersion;
 pub use database::{DATABASES, SYSTEM_DATABASE, is_reserved, key_in, split_key};
 pub use group_map::GroupMap;

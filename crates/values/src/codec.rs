@@ -17,7 +17,7 @@
 //! never trusts a list's count for a large allocation.
 
 use bytes::Bytes;
-use kontiki_types::{ClientId, Index, LogTime, Seq, Slot};
+use kontiki_types::{ByteReader, ClientId, Index, LogTime, Seq, Slot, VarintError, put_varint};
 use thiserror::Error;
 
 use crate::collection::list::End;
@@ -99,7 +99,7 @@ pub fn decode<T: Field>(bytes: &Bytes) -> Result<T, DecodeError> {
         found => return Err(DecodeError::UnknownVersion { found }),
     }
     let value = T::take(&mut reader)?;
-    match bytes.len() - reader.at {
+    match reader.input.remaining().len() {
         0 => Ok(value),
         count => Err(DecodeError::Trailing { count }),
     }
@@ -119,55 +119,43 @@ pub fn take_whole<T: Field>(bytes: &Bytes, what: &str) -> Result<T, BadBytes> {
 /// A zero-copy decoder over a buffer.
 pub struct Reader<'a> {
     bytes: &'a Bytes,
-    // Invariant: at <= bytes.len().
-    at: usize,
+    /// A reader over `bytes`.
+    input: ByteReader<'a>,
     depth: u8,
 }
 
 impl<'a> Reader<'a> {
     /// Creates a reader at the start of `bytes`.
+    #[inline]
     pub fn new(bytes: &'a Bytes) -> Self {
-        Self { bytes, at: 0, depth: 0 }
+        Self { bytes, input: ByteReader::new(bytes), depth: 0 }
     }
 
     /// Reads one byte.
+    #[inline]
     pub fn byte(&mut self) -> Result<u8, DecodeError> {
-        let byte = *self.bytes.get(self.at).ok_or(DecodeError::Truncated)?;
-        self.at += 1;
-        Ok(byte)
+        self.input.u8().ok_or(DecodeError::Truncated)
     }
 
     /// Returns whether all input has been read.
+    #[inline]
     pub fn is_empty(&self) -> bool {
-        self.at == self.bytes.len()
+        self.input.is_empty()
     }
 
     fn number(&mut self) -> Result<u64, DecodeError> {
-        let mut number = 0;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            let bits = u64::from(byte & 0x7f);
-            if bits << shift >> shift != bits {
-                return Err(DecodeError::NumberTooLarge);
-            }
-            number |= bits << shift;
-            if byte & 0x80 == 0 {
-                return Ok(number);
-            }
-        }
-        Err(DecodeError::NumberTooLarge)
+        self.input.varint().map_err(|error| match error {
+            VarintError::Truncated => DecodeError::Truncated,
+            VarintError::Overflow => DecodeError::NumberTooLarge,
+        })
     }
 
     /// Reads `length` bytes as a slice of the input.
     pub fn slice(&mut self, length: u64) -> Result<Bytes, DecodeError> {
-        let left = self.bytes.len() - self.at;
-        let length = usize::try_from(length)
-            .ok()
-            .filter(|&length| length <= left)
-            .ok_or(DecodeError::Truncated)?;
-        let slice = self.bytes.slice(self.at..self.at + length);
-        self.at += length;
-        Ok(slice)
+        let start = self.input.position();
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
+        self.input.take(length).ok_or(DecodeError::Truncated)?;
+        Ok(self.bytes.slice(start..start + length))
     }
 
     /// Decodes a nested value with `take`, enforcing the maximum depth.
@@ -195,12 +183,7 @@ pub trait Field: Sized {
 
 impl Field for u64 {
     fn put(&self, out: &mut Vec<u8>) {
-        let mut left = *self;
-        while left >= 0x80 {
-            out.push(left as u8 | 0x80);
-            left >>= 7;
-        }
-        out.push(left as u8);
+        put_varint(out, *self);
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -268,11 +251,7 @@ impl Field for f64 {
 
 /// Decodes a floating-point number that may be NaN.
 fn any_f64(reader: &mut Reader<'_>) -> Result<f64, DecodeError> {
-    let mut bits = 0;
-    for _ in 0..8 {
-        bits = bits << 8 | u64::from(reader.byte()?);
-    }
-    Ok(f64::from_bits(bits))
+    reader.input.u64_be().map(f64::from_bits).ok_or(DecodeError::Truncated)
 }
 
 impl Field for Bytes {

@@ -2,6 +2,9 @@
 
 use std::borrow::Cow;
 
+pub use kontiki_types::put_varint;
+use kontiki_types::{ByteReader, VarintError};
+
 /// Malformed or unsupported input. The message names the format and the problem.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -19,78 +22,64 @@ impl BadBytes {
     }
 }
 
-/// A bounds-checked reader over a byte slice.
+/// A big-endian [`ByteReader`] that fails with [`BadBytes`].
 #[derive(Clone, Debug)]
-pub struct Cursor<'a> {
-    all: &'a [u8],
-    at: usize,
-}
+pub struct Cursor<'a>(ByteReader<'a>);
 
 impl<'a> Cursor<'a> {
-    /// Creates a cursor at the start of `all`.
-    pub fn new(all: &'a [u8]) -> Self {
-        Self { all, at: 0 }
+    /// Creates a cursor at the start of `bytes`.
+    #[inline]
+    pub fn new(bytes: &'a [u8]) -> Self {
+        Self(ByteReader::new(bytes))
     }
 
     /// Returns the number of bytes read.
+    #[inline]
     pub fn position(&self) -> usize {
-        self.at
+        self.0.position()
     }
 
     /// Returns whether all input has been read.
+    #[inline]
     pub fn is_empty(&self) -> bool {
-        self.at == self.all.len()
+        self.0.is_empty()
     }
 
     pub(crate) fn take(&mut self, length: usize) -> Result<&'a [u8], BadBytes> {
-        let rest = &self.all[self.at..];
-        let taken = rest.get(..length).ok_or_else(|| BadBytes::new("ends too early"))?;
-        self.at += length;
-        Ok(taken)
+        self.0.take(length).ok_or_else(truncated)
     }
 
     /// Reads all remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
-        let rest = &self.all[self.at..];
-        self.at = self.all.len();
-        rest
+        self.0.take_remaining()
     }
 
     /// Reads `N` bytes.
     pub fn array<const N: usize>(&mut self) -> Result<&'a [u8; N], BadBytes> {
-        self.take(N)?.try_into().map_err(|_| BadBytes::new("ends too early"))
+        self.0.array().ok_or_else(truncated)
     }
 
     /// Reads one byte.
     pub fn u8(&mut self) -> Result<u8, BadBytes> {
-        self.array::<1>().map(|[byte]| *byte)
+        self.0.u8().ok_or_else(truncated)
     }
 
     /// Reads a big-endian `u16`.
     pub fn u16(&mut self) -> Result<u16, BadBytes> {
-        self.array().map(|bytes| u16::from_be_bytes(*bytes))
+        self.0.u16_be().ok_or_else(truncated)
     }
 
     /// Reads a big-endian `u64`.
     pub fn u64(&mut self) -> Result<u64, BadBytes> {
-        self.array().map(|bytes| u64::from_be_bytes(*bytes))
+        self.0.u64_be().ok_or_else(truncated)
     }
 
     /// Reads an unsigned LEB128 number of at most 64 bits.
     pub fn varint(&mut self) -> Result<u64, BadBytes> {
-        let mut number = 0u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.u8()?;
-            let bits = u64::from(byte & 0x7f);
-            if shift == 63 && bits > 1 {
-                break;
-            }
-            number |= bits << shift;
-            if byte & 0x80 == 0 {
-                return Ok(number);
-            }
-        }
-        Err(BadBytes::new("number of more than 64 bits"))
+        self.0.varint().map_err(|error| match error {
+            VarintError::Truncated => truncated(),
+            VarintError::Overflow => BadBytes::new("number of more than 64 bits"),
+        })
     }
 
     /// Reads a varint length and that many bytes.
@@ -100,13 +89,9 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// Appends `number` as unsigned LEB128.
-pub fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+#[inline]
+fn truncated() -> BadBytes {
+    BadBytes::new("ends too early")
 }
 
 /// Appends a varint length and the bytes.

@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kontiki_raft::{Membership, SnapshotMeta};
-use kontiki_types::{GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term};
+use kontiki_types::{
+    ByteReader, GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term,
+};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::disk::{Disk, File, hint};
@@ -639,21 +641,14 @@ fn decode_header(path: &Path, page: &[u8]) -> Result<(GroupId, SnapshotMeta), Sn
     if page[..8] != MAGIC || page[12..16] != header_crc(page).to_le_bytes() {
         return Err(bad());
     }
-    let mut version = [0; 4];
-    version.copy_from_slice(&page[8..12]);
-    let found = u32::from_le_bytes(version);
+    let found = ByteReader::new(&page[8..]).u32_le().ok_or_else(bad)?;
     if found != SNAPSHOT_VERSION {
         let path = path.to_path_buf();
         return Err(SnapshotError::Version { path, found, supported: SNAPSHOT_VERSION });
     }
-    let mut hash = [0; 16];
-    hash.copy_from_slice(&page[16..32]);
-    let mut numbers = page[32..].chunks_exact(8).map(|bytes| {
-        let mut number = [0; 8];
-        number.copy_from_slice(bytes);
-        u64::from_le_bytes(number)
-    });
-    let mut next = || numbers.next().ok_or_else(bad);
+    let mut reader = ByteReader::new(&page[16..]);
+    let hash = reader.u128_le().ok_or_else(bad)?;
+    let mut next = || reader.u64_le().ok_or_else(bad);
     let group = GroupId(u32::try_from(next()?).map_err(|_| bad())?);
     let bytes = next()?;
     let id = LogId::new(Term(next()?), Index(next()?));
@@ -667,7 +662,6 @@ fn decode_header(path: &Path, page: &[u8]) -> Result<(GroupId, SnapshotMeta), Sn
     }
     let [voters, outgoing, learners] = lists;
     let membership = Arc::new(Membership { voters, outgoing, learners });
-    let hash = u128::from_le_bytes(hash);
     Ok((group, SnapshotMeta { id, membership, membership_id, bytes, hash }))
 }
 

@@ -4,6 +4,8 @@
 //! ascend and runs are contiguous, so each run is delta-encoded against the previous one, in about
 //! ten bytes.
 
+use kontiki_types::{ByteReader, put_varint};
+
 use super::format::Run;
 
 /// The runs written so far.
@@ -38,7 +40,7 @@ impl Index {
         let (largest, blocks) = (u64::from(run.largest_block), u64::from(run.blocks));
         let numbers = [step, run.stored_bytes, run.decoded_bytes, run.records, largest, blocks];
         for number in numbers {
-            put(&mut list.encoded, number);
+            put_varint(&mut list.encoded, number);
         }
         (list.bucket, list.end) = (bucket, run.offset + run.stored_bytes);
     }
@@ -46,8 +48,8 @@ impl Index {
     /// Returns a cursor for each list, oldest first.
     pub(super) fn cursors(&self) -> Vec<Cursor<'_>> {
         let cursors = self.lists.iter().map(|list| {
-            let mut cursor =
-                Cursor { rest: &list.encoded, bucket: 0, offset: list.begin, next: None };
+            let reader = ByteReader::new(&list.encoded);
+            let mut cursor = Cursor { reader, bucket: 0, offset: list.begin, next: None };
             cursor.advance();
             cursor
         });
@@ -57,7 +59,7 @@ impl Index {
 
 /// A cursor over the runs of one list.
 pub(super) struct Cursor<'a> {
-    rest: &'a [u8],
+    reader: ByteReader<'a>,
     bucket: u32,
     offset: u64,
     next: Option<Run>,
@@ -77,10 +79,8 @@ impl Cursor<'_> {
     fn advance(&mut self) {
         let mut numbers = [0; 6];
         for number in &mut numbers {
-            match take(&mut self.rest) {
-                Some(found) => *number = found,
-                None => return,
-            }
+            let Ok(decoded) = self.reader.varint() else { return };
+            *number = decoded;
         }
         let [step, stored_bytes, decoded_bytes, records, largest, blocks] = numbers;
         self.bucket += step as u32;
@@ -94,28 +94,6 @@ impl Cursor<'_> {
         });
         self.offset += stored_bytes;
     }
-}
-
-/// Appends an unsigned LEB128 varint.
-fn put(bytes: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        bytes.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    bytes.push(number as u8);
-}
-
-fn take(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 #[cfg(test)]

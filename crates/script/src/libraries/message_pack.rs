@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use kontiki_types::ByteReader;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::{is_given, metered, number, push_result, string};
@@ -165,14 +166,15 @@ fn unpack(lua: &Lua, watch: &Watch, text: &[u8], limit: i64, offset: i64) -> Res
         let text = format!("Start offset {offset} greater than input length {length}.");
         return Err(fail(lua, &text));
     };
-    let mut reader = Reader { lua, watch, rest, depth: 0 };
+    let mut reader = Reader { lua, watch, input: ByteReader::new(rest), depth: 0 };
     let mut values = Vec::new();
     let reads_all = limit == 0 && offset == 0;
-    while !reader.rest.is_empty() && (reads_all || values.len() < limit as usize) {
+    while !reader.input.is_empty() && (reads_all || values.len() < limit as usize) {
         push_result(lua, &mut values, reader.value()?)?;
     }
     if !reads_all {
-        let next = if reader.rest.is_empty() { -1 } else { (length - reader.rest.len()) as i64 };
+        let unread = reader.input.remaining().len();
+        let next = if unread == 0 { -1 } else { (length - unread) as i64 };
         values.insert(0, Value::Number(next as f64));
     }
     Ok(MultiValue::from_vec(values))
@@ -181,19 +183,13 @@ fn unpack(lua: &Lua, watch: &Watch, text: &[u8], limit: i64, offset: i64) -> Res
 struct Reader<'a> {
     lua: &'a Lua,
     watch: &'a Watch,
-    rest: &'a [u8],
+    input: ByteReader<'a>,
     depth: usize,
 }
 
 impl Reader<'_> {
     fn take(&mut self, length: usize) -> Result<&[u8]> {
-        match self.rest.split_at_checked(length) {
-            Some((front, rest)) => {
-                self.rest = rest;
-                Ok(front)
-            }
-            None => Err(fail(self.lua, "Missing bytes in input.")),
-        }
+        self.input.take(length).ok_or_else(|| fail(self.lua, "Missing bytes in input."))
     }
 
     fn unsigned(&mut self, bytes: usize) -> Result<u64> {

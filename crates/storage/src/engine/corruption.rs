@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kontiki_types::ByteReader;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_wal::disk::{hint, is_full};
 use lsm_tree::{Error, TableId};
@@ -169,23 +170,18 @@ fn tables(tree: &Path, version: u64, manifest: &[u8]) -> Result<Vec<TableFile>, 
 
 /// Parses a manifest's table section: levels of runs of tables. Each table has an id (8), a
 /// checksum kind (1), a checksum (16) and a sequence number (8).
-fn named(mut section: &[u8]) -> Option<Vec<(TableId, u128)>> {
-    fn take<const N: usize>(from: &mut &[u8]) -> Option<[u8; N]> {
-        let (first, rest) = from.split_first_chunk::<N>()?;
-        *from = rest;
-        Some(*first)
-    }
-    let from = &mut section;
+fn named(section: &[u8]) -> Option<Vec<(TableId, u128)>> {
+    let mut reader = ByteReader::new(section);
     let mut tables = Vec::new();
-    let [levels] = take::<1>(from)?;
+    let levels = reader.u8()?;
     for _ in 0..levels {
-        let [runs] = take::<1>(from)?;
+        let runs = reader.u8()?;
         for _ in 0..runs {
-            for _ in 0..u32::from_le_bytes(take(from)?) {
-                let id = u64::from_le_bytes(take(from)?);
-                let [0] = take::<1>(from)? else { return None };
-                let checksum = u128::from_le_bytes(take(from)?);
-                take::<8>(from)?;
+            for _ in 0..reader.u32_le()? {
+                let id = reader.u64_le()?;
+                let 0 = reader.u8()? else { return None };
+                let checksum = reader.u128_le()?;
+                let _sequence_number = reader.u64_le()?;
                 tables.push((id, checksum));
             }
         }

@@ -10,7 +10,7 @@
 //! [`verify_log`](super::verify_log). See `docs/formats/log.md` for the layout.
 
 use bytes::Bytes;
-use kontiki_types::{GroupId, Index, LogId, Term};
+use kontiki_types::{ByteReader, GroupId, Index, LogId, Term, put_varint};
 
 use super::frame::{u32_at, u64_at};
 use super::groups::{Groups, RecordLocation};
@@ -64,14 +64,14 @@ impl Builder {
     /// Adds the valid frame at `offset`.
     pub(super) fn frame(&mut self, offset: u64, frame: &super::frame::Frame, body: &[u8]) {
         self.items.push(FRAME);
-        put(&mut self.items, offset - self.frame);
+        put_varint(&mut self.items, offset - self.frame);
         self.frame = offset;
         for (head, record) in heads(body) {
             let Head { rewritten, group, entry } = head;
             let Some((term, index)) = entry else {
                 self.end_run();
                 self.items.push(RECORD);
-                put(&mut self.items, record.len() as u64);
+                put_varint(&mut self.items, record.len() as u64);
                 self.items.extend_from_slice(record);
                 continue;
             };
@@ -85,7 +85,7 @@ impl Builder {
                 self.end_run();
                 self.run = Run { rewritten, group, term, first: index, count: 1 };
             }
-            put(&mut self.sizes, record.len() as u64);
+            put_varint(&mut self.sizes, record.len() as u64);
         }
         self.end_run();
         self.oldest = self.oldest.max(frame.oldest);
@@ -100,7 +100,7 @@ impl Builder {
         }
         self.items.push(if run.rewritten { ENTRIES_REWRITTEN } else { ENTRIES });
         for number in [u64::from(run.group.get()), run.term, run.first, run.count] {
-            put(&mut self.items, number);
+            put_varint(&mut self.items, number);
         }
         self.items.append(&mut self.sizes);
     }
@@ -165,31 +165,28 @@ impl SegmentIndex {
     }
 
     fn replay_all(&self, groups: &mut Groups) -> Option<Result<(), String>> {
-        let mut at = 0;
+        let mut reader = ByteReader::new(&self.items);
         let (mut offset, segment) = (0, self.covered.number);
-        let number = |at: &mut usize| get(&self.items, at);
-        while let Some(&kind) = self.items.get(at) {
-            at += 1;
+        while let Some(kind) = reader.u8() {
             match kind {
-                FRAME => offset += number(&mut at)?,
+                FRAME => offset += reader.varint().ok()?,
                 RECORD => {
-                    let length = usize::try_from(number(&mut at)?).ok()?;
-                    let end = at.checked_add(length).filter(|end| *end <= self.items.len())?;
-                    let record = Decoder::new(self.items.slice(at..end)).next()?.ok()?;
+                    let length = usize::try_from(reader.varint().ok()?).ok()?;
+                    let encoded = self.items.slice_ref(reader.take(length)?);
+                    let record = Decoder::new(encoded).next()?.ok()?;
                     let bytes = u32::try_from(length).ok()?;
                     if let Err(error) =
                         groups.record(record, RecordLocation::new(segment, offset, bytes))
                     {
                         return Some(Err(error));
                     }
-                    at = end;
                 }
                 ENTRIES | ENTRIES_REWRITTEN => {
-                    let group = GroupId(u32::try_from(number(&mut at)?).ok()?);
-                    let (term, first) = (Term(number(&mut at)?), number(&mut at)?);
-                    let count = number(&mut at)?;
+                    let group = GroupId(u32::try_from(reader.varint().ok()?).ok()?);
+                    let (term, first) = (Term(reader.varint().ok()?), reader.varint().ok()?);
+                    let count = reader.varint().ok()?;
                     for index in first..first.checked_add(count)? {
-                        let bytes = u32::try_from(number(&mut at)?).ok()?;
+                        let bytes = u32::try_from(reader.varint().ok()?).ok()?;
                         let id = LogId::new(term, Index(index));
                         let place = RecordLocation::new(segment, offset, bytes);
                         let rewritten = kind == ENTRIES_REWRITTEN;
@@ -203,28 +200,6 @@ impl SegmentIndex {
         }
         Some(Ok(()))
     }
-}
-
-/// Appends an unsigned LEB128 varint.
-fn put(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
-}
-
-fn get(bytes: &[u8], at: &mut usize) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = *bytes.get(*at)?;
-        *at += 1;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(number);
-        }
-    }
-    None
 }
 
 /// Returns the file name of a segment's index.

@@ -3,12 +3,13 @@
 //! The layout is deliberately separate from the peer protocol's, so that each can change
 //! independently.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_raft::{Base, Entry, EntryData, HardState, Membership};
-use kontiki_types::{GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term};
+use kontiki_types::{
+    ByteReader, GroupId, Incarnation, Index, LogId, Member, NodeId, ReplicaId, Term,
+};
 
 /// The size of a record header: kind, group and length.
 const HEADER: usize = 9;
@@ -160,36 +161,24 @@ impl Decoder {
         Self { body, at: 0 }
     }
 
-    fn record(&mut self) -> Result<Record, BadRecord> {
-        let header = self.body.get(self.at..self.at + HEADER).ok_or(BadRecord)?;
-        let kind = header[0];
-        let group = GroupId(super::frame::u32_at(header, 1));
-        let length = super::frame::u32_at(header, 5) as usize;
-        let start = self.at + HEADER;
-        let end = start.checked_add(length).ok_or(BadRecord)?;
-        let mut fields = Fields { bytes: self.body.get(..end).ok_or(BadRecord)?, at: start };
+    fn record(&mut self) -> Option<Record> {
+        let mut reader = ByteReader::new(self.body.get(self.at..)?);
+        let (kind, group, payload) = read_record(&mut reader)?;
+        let mut fields = Fields(ByteReader::new(payload));
         let body = match kind & !REWRITTEN {
             HARD_STATE => Body::HardState(fields.hard_state()?),
             BASE => Body::Base(fields.base()?),
-            TRUNCATE => Body::Truncate(Index(fields.u64()?)),
-            ENTRY => {
-                let (id, data) = fields.entry()?;
-                let data = match data {
-                    Data::Noop => EntryData::Noop,
-                    Data::Command(range) => EntryData::Command(self.body.slice(range)),
-                    Data::Membership(membership) => EntryData::Membership(Arc::new(membership)),
-                };
-                fields.at = end;
-                Body::Entry(Entry { id, data })
-            }
+            TRUNCATE => Body::Truncate(Index(fields.0.u64_le()?)),
+            ENTRY => Body::Entry(fields.entry(&self.body)?),
             FORGET => Body::Forget,
-            _ => return Err(BadRecord),
+            _ => return None,
         };
-        if fields.at != end && !matches!(body, Body::Entry(_)) {
-            return Err(BadRecord);
+        if !fields.0.is_empty() {
+            return None;
         }
-        self.at = end;
-        Ok(Record { group, rewritten: kind & REWRITTEN != 0, bytes: HEADER + length, body })
+        let bytes = reader.position();
+        self.at += bytes;
+        Some(Record { group, rewritten: kind & REWRITTEN != 0, bytes, body })
     }
 }
 
@@ -200,7 +189,7 @@ impl Iterator for Decoder {
         if self.at >= self.body.len() {
             return None;
         }
-        let record = self.record();
+        let record = self.record().ok_or(BadRecord);
         if record.is_err() {
             self.at = self.body.len();
         }
@@ -219,96 +208,80 @@ pub(super) struct Head {
 
 /// Returns each record's metadata and encoded bytes, for a valid frame body.
 pub(super) fn heads(body: &[u8]) -> impl Iterator<Item = (Head, &[u8])> {
-    let mut rest = body;
+    let mut reader = ByteReader::new(body);
     std::iter::from_fn(move || {
-        let header = rest.get(..HEADER)?;
-        let length = super::frame::u32_at(header, 5) as usize;
-        let record = rest.get(..HEADER.checked_add(length)?)?;
-        rest = &rest[record.len()..];
-        let payload = &record[HEADER..];
-        let entry = match (header[0] & !REWRITTEN, payload.get(16)) {
+        let start = reader.position();
+        let (kind, group, payload) = read_record(&mut reader)?;
+        let entry = match (kind & !REWRITTEN, payload.get(16)) {
             (ENTRY, Some(&(NOOP | COMMAND))) => {
                 Some((super::frame::u64_at(payload, 0), super::frame::u64_at(payload, 8)))
             }
             _ => None,
         };
-        let group = GroupId(super::frame::u32_at(header, 1));
-        Some((Head { group, rewritten: header[0] & REWRITTEN != 0, entry }, record))
+        let record = &body[start..reader.position()];
+        Some((Head { group, rewritten: kind & REWRITTEN != 0, entry }, record))
     })
 }
 
-enum Data {
-    Noop,
-    Command(Range<usize>),
-    Membership(Membership),
+/// Reads a record's kind, group and payload.
+fn read_record<'a>(reader: &mut ByteReader<'a>) -> Option<(u8, GroupId, &'a [u8])> {
+    let (kind, group, length) = (reader.u8()?, reader.u32_le()?, reader.u32_le()?);
+    Some((kind, GroupId(group), reader.take(length as usize)?))
 }
 
-struct Fields<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
+/// A decoder for the fields of a record's payload.
+struct Fields<'a>(ByteReader<'a>);
 
 impl Fields<'_> {
-    fn take<const N: usize>(&mut self) -> Result<[u8; N], BadRecord> {
-        let end = self.at.checked_add(N).ok_or(BadRecord)?;
-        let mut field = [0; N];
-        field.copy_from_slice(self.bytes.get(self.at..end).ok_or(BadRecord)?);
-        self.at = end;
-        Ok(field)
+    fn log_id(&mut self) -> Option<LogId> {
+        Some(LogId::new(Term(self.0.u64_le()?), Index(self.0.u64_le()?)))
     }
 
-    fn u64(&mut self) -> Result<u64, BadRecord> {
-        self.take().map(u64::from_le_bytes)
+    fn member(&mut self) -> Option<Member> {
+        let (node, incarnation) = (NodeId(self.0.u64_le()?), Incarnation(self.0.u64_le()?));
+        Some(Member::new(node, incarnation, ReplicaId(self.0.u64_le()?)))
     }
 
-    fn log_id(&mut self) -> Result<LogId, BadRecord> {
-        Ok(LogId::new(Term(self.u64()?), Index(self.u64()?)))
-    }
-
-    fn member(&mut self) -> Result<Member, BadRecord> {
-        let (node, incarnation) = (NodeId(self.u64()?), Incarnation(self.u64()?));
-        Ok(Member::new(node, incarnation, ReplicaId(self.u64()?)))
-    }
-
-    fn members(&mut self) -> Result<Vec<Member>, BadRecord> {
-        let count = u16::from_le_bytes(self.take()?);
+    fn members(&mut self) -> Option<Vec<Member>> {
+        let count = self.0.u16_le()?;
         (0..count).map(|_| self.member()).collect()
     }
 
-    fn membership(&mut self) -> Result<Membership, BadRecord> {
-        Ok(Membership {
+    fn membership(&mut self) -> Option<Membership> {
+        Some(Membership {
             voters: self.members()?,
             outgoing: self.members()?,
             learners: self.members()?,
         })
     }
 
-    fn hard_state(&mut self) -> Result<HardState, BadRecord> {
-        let term = Term(self.u64()?);
-        let vote = match self.take()? {
-            [0] => None,
-            [1] => Some(self.member()?),
-            _ => return Err(BadRecord),
+    fn hard_state(&mut self) -> Option<HardState> {
+        let term = Term(self.0.u64_le()?);
+        let vote = match self.0.u8()? {
+            0 => None,
+            1 => Some(self.member()?),
+            _ => return None,
         };
-        Ok(HardState { term, vote })
+        Some(HardState { term, vote })
     }
 
-    fn base(&mut self) -> Result<Base, BadRecord> {
-        Ok(Base {
+    fn base(&mut self) -> Option<Base> {
+        Some(Base {
             id: self.log_id()?,
             membership_id: self.log_id()?,
             membership: Arc::new(self.membership()?),
         })
     }
 
-    fn entry(&mut self) -> Result<(LogId, Data), BadRecord> {
+    /// Decodes an entry. A command is a slice of `frame_body`, which must contain the payload.
+    fn entry(&mut self, frame_body: &Bytes) -> Option<Entry<Bytes>> {
         let id = self.log_id()?;
-        let data = match self.take()? {
-            [NOOP] => Data::Noop,
-            [COMMAND] => return Ok((id, Data::Command(self.at..self.bytes.len()))),
-            [MEMBERSHIP] => Data::Membership(self.membership()?),
-            _ => return Err(BadRecord),
+        let data = match self.0.u8()? {
+            NOOP => EntryData::Noop,
+            COMMAND => EntryData::Command(frame_body.slice_ref(self.0.take_remaining())),
+            MEMBERSHIP => EntryData::Membership(Arc::new(self.membership()?)),
+            _ => return None,
         };
-        if self.at == self.bytes.len() { Ok((id, data)) } else { Err(BadRecord) }
+        Some(Entry { id, data })
     }
 }

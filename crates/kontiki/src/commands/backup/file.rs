@@ -9,6 +9,7 @@ use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use kontiki_client::{AnyRow, Row};
+use kontiki_types::ByteReader;
 
 const MAGIC: &[u8; 7] = b"KTKBKUP";
 const VERSION: u8 = 1;
@@ -188,8 +189,8 @@ impl<R: Read> Reader<R> {
                 Ok(Some(rows))
             }
             (END, body) => {
-                let mut cursor = &body[..];
-                let totals = (u64_of(&mut cursor), u64_of(&mut cursor));
+                let mut cursor = ByteReader::new(&body);
+                let totals = (cursor.u64_le(), cursor.u64_le());
                 if totals != (Some(self.totals.keys), Some(self.totals.bytes)) || !cursor.is_empty()
                 {
                     return Err(altered("has totals that do not match the contents"));
@@ -212,10 +213,10 @@ impl<R: Read> Reader<R> {
     fn frame(&mut self) -> Result<(u8, Bytes), BackupError> {
         let mut front = Vec::new();
         (&mut self.file).take(9).read_to_end(&mut front)?;
-        let mut cursor = &front[..];
+        let mut cursor = ByteReader::new(&front);
         let cut = BackupError::Cut(self.at + front.len() as u64);
         let (Some(length), Some(sum), Some(kind)) =
-            (u32_of(&mut cursor), u32_of(&mut cursor), cursor.first().copied())
+            (cursor.u32_le(), cursor.u32_le(), cursor.u8())
         else {
             return Err(cut);
         };
@@ -237,27 +238,13 @@ impl<R: Read> Reader<R> {
     }
 }
 
-fn take<'a>(cursor: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
-    let (taken, rest) = cursor.split_at_checked(length)?;
-    *cursor = rest;
-    Some(taken)
-}
-
-fn u32_of(cursor: &mut &[u8]) -> Option<u32> {
-    Some(u32::from_le_bytes(take(cursor, 4)?.try_into().ok()?))
-}
-
-fn u64_of(cursor: &mut &[u8]) -> Option<u64> {
-    Some(u64::from_le_bytes(take(cursor, 8)?.try_into().ok()?))
-}
-
 fn read_head(body: &[u8]) -> Option<Head> {
-    let mut cursor = body;
-    let mut number = || u64_of(&mut cursor);
+    let mut cursor = ByteReader::new(body);
+    let mut number = || cursor.u64_le();
     let (cluster, taken_at_ms, epoch) = (number()?, number()?, number()?);
     let mut groups = Vec::new();
     while !cursor.is_empty() {
-        groups.push((u32_of(&mut cursor)?, u64_of(&mut cursor)?));
+        groups.push((cursor.u32_le()?, cursor.u64_le()?));
     }
     Some(Head { cluster, taken_at_ms, epoch, groups })
 }
@@ -268,13 +255,13 @@ fn unpack(body: Bytes, has_kinds: bool) -> Option<Vec<AnyRow>> {
         return None;
     }
     let raw = Bytes::from(lz4_flex::block::decompress(packed, claimed).ok()?);
-    let mut cursor = &raw[..];
+    let mut cursor = ByteReader::new(&raw);
     let mut rows = Vec::new();
     while !cursor.is_empty() {
-        let kind = if has_kinds { take(&mut cursor, 1)?[0] } else { 0 };
-        let (key, value) = (u32_of(&mut cursor)? as usize, u32_of(&mut cursor)? as usize);
-        let expires_at_ms = Some(u64_of(&mut cursor)?).filter(|at| *at > 0);
-        let (key, value) = (take(&mut cursor, key)?, take(&mut cursor, value)?);
+        let kind = if has_kinds { cursor.u8()? } else { 0 };
+        let (key, value) = (cursor.u32_le()? as usize, cursor.u32_le()? as usize);
+        let expires_at_ms = Some(cursor.u64_le()?).filter(|at| *at > 0);
+        let (key, value) = (cursor.take(key)?, cursor.take(value)?);
         let row = Row { key: raw.slice_ref(key), value: raw.slice_ref(value), expires_at_ms };
         rows.push(AnyRow { row, kind });
     }
