@@ -43,24 +43,19 @@
 //! Reduce tasks do not start fetching before the map phase ends, since that would break the rule
 //! that prevents deadlock. There is no locality-aware placement. Jobs are served in FIFO order.
 
-mod assign;
 pub mod bisect;
 #[doc(hidden)]
 mod compat;
 mod config;
 mod counters;
 mod durations;
-mod expiry;
 mod ids;
 mod job;
 mod outcome;
 mod output;
 mod persist;
 mod record;
-mod recovery;
-mod reports;
 mod scheduler;
-mod status;
 mod task;
 mod worker;
 
@@ -72,9 +67,10 @@ pub use outcome::Outcome;
 pub use output::{Assignment, Output, Verdict, Work};
 pub use persist::{Journal, NoJournal, Receipt, WriteBatch, persist};
 pub use record::{BadRecord, Record};
-pub use recovery::RecoverError;
-pub use scheduler::{MapOutput, Scheduler, SubmitError};
-pub use status::{AttemptStatus, JobStatus, PhaseStatus, WorkerStatus};
+pub use scheduler::{
+    AttemptStatus, JobStatus, MapOutput, PhaseStatus, RecoverError, Scheduler, SubmitError,
+    WorkerStatus,
+};
 pub use task::Counts;
 pub use worker::{
     Cause, Failure, Heard, Held, Registration, Report, Running, STATUS_BYTES_MAX, Sign,

@@ -1,5 +1,5 @@
 //! Tests of each scheduler rule, and of the properties that hold for any order of events.
 
-mod bench;
+mod harness;
 mod rules;
 mod scale;

@@ -7,7 +7,7 @@ use kontiki_schedule::{
 };
 use kontiki_types::Instant;
 
-use crate::bench::{Bench, counted, tasks, user_failure, worker};
+use crate::harness::{Bench, counted, tasks, user_failure, worker};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -565,7 +565,7 @@ fn nothing_leaves_before_what_it_says_is_durable() {
     let mut receipts = Vec::new();
     while let Some(output) = scheduler.poll(now) {
         let Output::Write(batch) = output else { panic!("{output:?} left early") };
-        receipts.push(kontiki_schedule::persist(&mut crate::bench::Kept::default(), batch));
+        receipts.push(kontiki_schedule::persist(&mut crate::harness::Kept::default(), batch));
     }
     assert_eq!(receipts.len(), 1);
     let other = Scheduler::new(Config::default(), 2, now);

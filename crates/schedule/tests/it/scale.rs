@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use std::fs::read_to_string;
 use std::time::Duration;
 
-use crate::bench::Bench;
 use kontiki_schedule::{AttemptRef, Outcome, Phase};
+
+use crate::harness::Bench;
 
 const TASKS: u32 = 10_000;
 const WORKERS: u64 = 100;

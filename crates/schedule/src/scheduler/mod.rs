@@ -1,10 +1,15 @@
 //! The scheduler's state, and its handling of submissions, registrations, heartbeats and pulls.
 
+mod assign;
+mod expiry;
+mod recovery;
+mod reports;
+mod status;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use kontiki_types::Instant;
-use kontiki_types::SplitMix64;
 use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{Instant, SplitMix64};
 
 use crate::config::{SLOTS_MAX, TASKS_MAX};
 use crate::ids::ATTEMPT_BITS;
@@ -14,6 +19,9 @@ use crate::{
     AttemptId, AttemptRef, Config, Heard, JobId, JobSpec, Outcome, Output, Phase, Receipt, Record,
     Registration, Running, Sign, TaskId, UnknownWorker, Verdict, WorkerEpoch, WorkerId, WriteBatch,
 };
+
+pub use recovery::RecoverError;
+pub use status::{AttemptStatus, JobStatus, PhaseStatus, WorkerStatus};
 
 /// The scheduler. See the [crate's documentation](crate).
 #[derive(Debug)]
