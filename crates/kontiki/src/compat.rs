@@ -4,6 +4,8 @@
 pub(crate) const MOVED_LOG_TARGETS: &[(&str, &str)] = &[
     ("kontiki::renewal", "kontiki::commands::reload"),
     ("kontiki_apply::opening", "kontiki_apply::startup"),
+    ("kontiki_mapreduce::journal", "kontiki_mapreduce::coordinator::journal"),
+    ("kontiki_mapreduce::journal::store", "kontiki_mapreduce::coordinator::journal::store"),
     ("kontiki_node::apply", "kontiki_node::pipeline::apply"),
     ("kontiki_node::certificates", "kontiki_node::observe::certificates"),
     ("kontiki_node::descriptors", "kontiki_node::config::descriptors"),

@@ -21,18 +21,18 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use kontiki_mapreduce::access::Security;
 use kontiki_mapreduce::api::{
     Combiner, Emit, HashPartition, Held, Job, Mapper, Output, Record, Reducer, Values,
 };
 use kontiki_mapreduce::client::{Client, JOB_DONE, SubmitOptions};
 use kontiki_mapreduce::coordinator::{Coordinator, CoordinatorConfig};
-use kontiki_mapreduce::description::Description;
 use kontiki_mapreduce::error::{TaskError, UserError};
 use kontiki_mapreduce::input::{SPLIT_BYTES, list, plan};
-use kontiki_mapreduce::jobs::Jobs;
+use kontiki_mapreduce::job::description::Description;
+use kontiki_mapreduce::job::registry::Jobs;
+use kontiki_mapreduce::job::spec::Application;
 use kontiki_mapreduce::local::{LocalJob, Progress, clear, run};
-use kontiki_mapreduce::spec::Application;
+use kontiki_mapreduce::rpc::access::Security;
 use kontiki_mapreduce::task::{Compiled, MEMORY_BYTES};
 use kontiki_mapreduce::worker::{Worker, WorkerConfig};
 use kontiki_schedule::Config;

@@ -6,14 +6,14 @@ use kontiki_wal::random_u64;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status};
 
-use crate::access::{Authenticated, Security};
-use crate::coordinators::Coordinators;
-use crate::description::Description;
-use crate::proto::coordinator_client::CoordinatorClient;
-use crate::proto::{
+use crate::job::description::Description;
+use crate::rpc::access::{Authenticated, Security};
+use crate::rpc::failover::Coordinators;
+use crate::rpc::proto::coordinator_client::CoordinatorClient;
+use crate::rpc::proto::{
     JobId, JobStatus, MapOutputsRequest, StatusRequest, SubmitRequest, WaitRequest,
 };
-use crate::store;
+use crate::storage::store;
 use crate::worker::{MapOutputs, PeerConnections};
 
 /// The delay between attempts to reach the coordinator.

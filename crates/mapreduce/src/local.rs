@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{self, Duration};
@@ -22,10 +23,10 @@ use kontiki_schedule::{
 };
 use kontiki_types::Instant;
 
-use crate::destination::Destination;
 use crate::error::TaskError;
 use crate::input::{InputFiles, MapTask};
-use crate::names::Names;
+use crate::output::destination::Destination;
+use crate::output::names::Names;
 use crate::shuffle::{LocalFetch, ShuffleError};
 use crate::task::{
     Attempt, Counters, MapFigures, MapOutput, Monitor, Program, ReduceFigures, ReduceOutput,

@@ -14,10 +14,10 @@ use kontiki_mapreduce::api::{
 };
 use kontiki_mapreduce::apps::{Sort, WordCount, sample};
 use kontiki_mapreduce::error::{TaskError, UserError};
-use kontiki_mapreduce::generate::records;
 use kontiki_mapreduce::input::{list, plan};
 use kontiki_mapreduce::local::{LocalJob, Progress, run};
 use kontiki_mapreduce::task::{Compiled, Program};
+use kontiki_mapreduce::text::generate::records;
 
 const WORKERS: u32 = 2;
 const MEMORY_BYTES: u64 = 8 << 20;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const FILES: [(&str, &str); 3] = [
     ("net/src/generated/kontiki.v1.rs", include_str!(concat!(env!("OUT_DIR"), "/kontiki.v1.rs"))),
     (
-        "mapreduce/src/generated/kontiki.mapreduce.v1.rs",
+        "mapreduce/src/rpc/generated/kontiki.mapreduce.v1.rs",
         include_str!(concat!(env!("OUT_DIR"), "/kontiki.mapreduce.v1.rs")),
     ),
     (

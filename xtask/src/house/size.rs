@@ -8,7 +8,7 @@ const LINES_MAX: usize = 900;
 /// Exempt files, each with a reason.
 const EXCEPTIONS: [(&str, &str); 2] = [
     ("crates/net/src/generated/kontiki.v1.rs", "generated"),
-    ("crates/mapreduce/src/generated/kontiki.mapreduce.v1.rs", "generated"),
+    ("crates/mapreduce/src/rpc/generated/kontiki.mapreduce.v1.rs", "generated"),
 ];
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {

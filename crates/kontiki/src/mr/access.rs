@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use kontiki_mapreduce::access::{Secret, Security, Tls};
-use kontiki_mapreduce::store;
+use kontiki_mapreduce::rpc::access::{Secret, Security, Tls};
+use kontiki_mapreduce::storage::store;
 
 use crate::connect::{AddressArgs, CredentialArgs};
 

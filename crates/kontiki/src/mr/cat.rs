@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
-use kontiki_mapreduce::objects::is_url;
-use kontiki_mapreduce::results::{copy, outputs};
+use kontiki_mapreduce::output::results::{copy, outputs};
+use kontiki_mapreduce::storage::objects::is_url;
 
 use super::claim;
 use super::data::unless_closed;

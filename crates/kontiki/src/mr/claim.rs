@@ -10,7 +10,7 @@ use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use kontiki_mapreduce::names::Names;
+use kontiki_mapreduce::output::names::Names;
 
 /// The lock file. Jobs ignore input files whose names start with an underscore.
 const NAME: &str = "_running";

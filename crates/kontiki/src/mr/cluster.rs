@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::client::Client;
 use kontiki_mapreduce::coordinator::{Coordinator, CoordinatorConfig};
-use kontiki_mapreduce::jobs::Jobs;
+use kontiki_mapreduce::job::registry::Jobs;
 use kontiki_mapreduce::worker::{Worker, WorkerConfig};
 use kontiki_schedule::{Config, JobId};
 use serde_json::Value;

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::client::Client;
-use kontiki_mapreduce::generate::{records, text, text_of_lines};
 use kontiki_mapreduce::shuffle::{Fetch, LocalFetch, RunReader, parse_bucket_name};
+use kontiki_mapreduce::text::generate::{records, text, text_of_lines};
 use kontiki_mapreduce::worker::MapOutputs;
 
 use super::cluster::{chosen, runtime};

@@ -20,7 +20,7 @@ use std::sync::LazyLock;
 use anyhow::Result;
 use clap::{Args, Subcommand, ValueEnum};
 
-use kontiki_mapreduce::names::Names;
+use kontiki_mapreduce::output::names::Names;
 use kontiki_mapreduce::streaming::{Order, Partitioning};
 
 use crate::config::{Size, parse_size};

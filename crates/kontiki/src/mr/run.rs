@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use kontiki_mapreduce::apps::sample;
-use kontiki_mapreduce::destination::Destination;
 use kontiki_mapreduce::input::{InputFile, MapTask, first_without_utf8, list, plan, read_old_text};
-use kontiki_mapreduce::jobs::Jobs;
+use kontiki_mapreduce::job::registry::Jobs;
+use kontiki_mapreduce::job::spec::{Application, REDUCES};
 use kontiki_mapreduce::local::{self, LocalJob, Progress, Summary};
-use kontiki_mapreduce::names::Names;
-use kontiki_mapreduce::objects::{Place, is_url};
-use kontiki_mapreduce::spec::{Application, REDUCES};
-use kontiki_mapreduce::store::{self, KeptViews, is_store};
+use kontiki_mapreduce::output::destination::Destination;
+use kontiki_mapreduce::output::names::Names;
+use kontiki_mapreduce::storage::objects::{Place, is_url};
+use kontiki_mapreduce::storage::store::{self, KeptViews, is_store};
 use kontiki_mapreduce::streaming::{
     Commands, Fields, LOGS, ORDER, OURS, Order, Partitioning, RAW_LINES, ROWS, ShippedFile,
     TIME_LIMIT, UNCUT, check_command,

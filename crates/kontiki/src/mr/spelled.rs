@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use anyhow::Result;
 use kontiki_mapreduce::input::InputFile;
 use kontiki_mapreduce::local::Summary;
-use kontiki_mapreduce::proto::JobStatus;
+use kontiki_mapreduce::rpc::proto::JobStatus;
 use kontiki_mapreduce::streaming::Commands;
 
 /// The statistics of a finished job.

@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use clap::{Args, ValueEnum};
 use kontiki_mapreduce::input::{InputFile, MapTask};
-use kontiki_mapreduce::spec::Application;
+use kontiki_mapreduce::job::spec::Application;
 use kontiki_mapreduce::table::{Answer, Format, Function, Hints, Mark, Question, RowLines};
 
 use super::{App, RunArgs};

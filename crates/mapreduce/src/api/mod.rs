@@ -11,13 +11,14 @@
 //!   must not depend on how the values are grouped.
 //! - A task may run more than once, so side effects of user code may be repeated.
 
-mod held;
+mod accumulator;
+pub(crate) mod counters;
 mod job;
 mod output;
 mod record;
 mod values;
 
-pub use held::Held;
+pub use accumulator::Held;
 pub use job::{HashPartition, Job, NoCombiner, Partition};
 pub use output::Output;
 pub use record::{Batch, Record, Records, Source};

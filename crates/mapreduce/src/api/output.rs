@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use crate::counters::Counters;
+use crate::api::counters::Counters;
 use crate::error::TaskError;
 
 /// The output writer and counters of one reduce attempt.

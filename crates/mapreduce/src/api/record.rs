@@ -2,7 +2,7 @@
 
 use memchr::memchr;
 
-use crate::store::is_store;
+use crate::storage::store::is_store;
 
 /// The input file that a record came from.
 #[derive(Debug, Clone, Copy)]

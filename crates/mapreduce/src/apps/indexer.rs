@@ -8,7 +8,7 @@ use crate::api::{
     Values,
 };
 use crate::error::{TaskError, UserError};
-use crate::letters::words;
+use crate::text::tokenizer::words;
 
 /// The inverted index job.
 #[derive(Debug, Clone, Copy, Default)]

@@ -8,7 +8,7 @@ use std::io;
 use crate::api::{Emit, Job, Mapper, NoCombiner, Output, Partition, Record, Reducer, Values};
 use crate::error::{TaskError, UserError};
 use crate::input::{BatchReader, Codec, InputFile, InputSource, plan};
-use crate::store::sample_lines;
+use crate::storage::store::sample_lines;
 
 /// The `sort` job.
 #[derive(Debug, Clone)]

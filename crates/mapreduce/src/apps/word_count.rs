@@ -4,7 +4,7 @@ use crate::api::{
     Batch, Combiner, Emit, HashPartition, Held, Job, Mapper, Output, Record, Reducer, Values,
 };
 use crate::error::{TaskError, UserError};
-use crate::letters::words;
+use crate::text::tokenizer::words;
 
 /// The word count job.
 #[derive(Debug, Clone, Copy, Default)]

@@ -14,10 +14,10 @@ use kontiki_wal::disk::{RealDisk, replace_file};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
+use super::journal::{AnyJournal, JournalError};
+use super::status;
 use super::timeline::Timeline;
-use crate::clock::now;
-use crate::journal::{AnyJournal, JournalError};
-use crate::status;
+use crate::runtime::clock::now;
 
 /// The capacity of the call queue. When it is full, calls are rejected and the caller retries.
 const QUEUE: usize = 16 << 10;

@@ -13,8 +13,7 @@ use serde_json::Value;
 use tokio::net::TcpListener;
 
 use super::core::CoreHandle;
-use super::pages;
-use crate::status;
+use super::{pages, status};
 
 #[derive(Clone)]
 struct Pages {

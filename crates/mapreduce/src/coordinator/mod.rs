@@ -2,8 +2,10 @@
 
 mod core;
 mod http;
+mod journal;
 mod pages;
 mod service;
+mod status;
 mod timeline;
 
 use std::io;
@@ -22,11 +24,11 @@ use tokio::time::timeout;
 use tonic::service::Routes;
 
 use self::core::CoreHandle;
-use crate::access::Security;
-use crate::clock::now;
-use crate::journal::{AnyJournal, DiskJournal, JournalError, StoreJournal};
-use crate::proto::MESSAGE_BYTES_MAX;
-use crate::proto::coordinator_server::CoordinatorServer;
+use crate::rpc::access::Security;
+use crate::rpc::proto::MESSAGE_BYTES_MAX;
+use crate::rpc::proto::coordinator_server::CoordinatorServer;
+use crate::runtime::clock::now;
+use journal::{AnyJournal, DiskJournal, JournalError, StoreJournal};
 use service::Service;
 
 /// How long a graceful shutdown waits for the journal to be released.

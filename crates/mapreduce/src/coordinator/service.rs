@@ -9,14 +9,14 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::core::{CallError, CoreHandle};
-use crate::proto::coordinator_server::Coordinator;
-use crate::proto::{
+use super::status;
+use crate::rpc::proto::coordinator_server::Coordinator;
+use crate::rpc::proto::{
     self, Heard, JobDescription, JobStatus, MapOutputsReply, MapOutputsRequest, PullReply,
     PullRequest, RegisterRequest, ReportReply, ReportRequest, Sign, StatusReply, StatusRequest,
     SubmitRequest, WaitRequest, assignment_to, attempt_from, attempt_to, held_from, report_from,
     sign_from, status_to, verdict_to,
 };
-use crate::status;
 
 /// The maximum duration of a long poll.
 const WAIT_MAX: Duration = Duration::from_secs(5);

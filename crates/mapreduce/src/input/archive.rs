@@ -7,7 +7,7 @@ use flate2::Crc;
 use flate2::read::DeflateDecoder;
 
 use super::decompress::Stream;
-use super::kind::document;
+use super::format::document;
 use super::source::{InputSource, RangeReader};
 
 /// A sequential reader of archive members.

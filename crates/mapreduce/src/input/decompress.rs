@@ -7,7 +7,7 @@ use flate2::bufread::GzDecoder;
 use lz4_flex::frame::FrameDecoder;
 
 use super::archive::{Files, Tar};
-use super::kind::{ByteOrder, FileFormat, HEAD_BYTES, recognise, utf16};
+use super::format::{ByteOrder, FileFormat, HEAD_BYTES, recognise, utf16};
 
 pub(super) type Stream = Box<dyn Read + Send>;
 

@@ -8,11 +8,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::encoding::{RETURNS_BYTES, has_only_returns};
+use super::format::{HEAD_BYTES, recognise};
 use super::glob;
-use super::kind::{HEAD_BYTES, recognise};
 use crate::input_plan::{Codec, InputError, InputFile};
-use crate::objects::{Place, is_url};
-use crate::store::{self, is_store};
+use crate::storage::objects::{Place, is_url};
+use crate::storage::store::{self, is_store};
 
 /// Converts a byte string to a path.
 pub fn path_of(name: &[u8]) -> &Path {

@@ -10,19 +10,19 @@
 mod archive;
 mod decompress;
 mod encoding;
+mod format;
 mod glob;
-mod kind;
+mod identity;
 mod listing;
-mod originals;
 mod reader;
 mod source;
 mod split;
 
 pub use crate::input_plan::{Codec, InputError, InputFile, MapTask, Part};
 pub use glob::expand;
+pub use identity::InputFiles;
+pub(crate) use identity::{InputIdentity, logical_current_dir};
 pub use listing::{first_without_utf8, list, path_of, read_old_text};
-pub use originals::InputFiles;
-pub(crate) use originals::{InputIdentity, logical_current_dir};
 pub use reader::BatchReader;
 pub(crate) use source::InputSource;
 pub use split::{SPLIT_BYTES, plan};

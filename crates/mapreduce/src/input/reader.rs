@@ -8,13 +8,13 @@ use memchr::{memchr, memrchr};
 use super::archive::{Files, Zip};
 use super::decompress::unpack;
 use super::encoding::{CrToLf, Latin1, RETURNS_BYTES, has_only_returns};
-use super::kind::{FileFormat, HEAD_BYTES, recognise};
-use super::originals::InputFiles;
+use super::format::{FileFormat, HEAD_BYTES, recognise};
+use super::identity::InputFiles;
 use super::source::{InputSource, RangeReader};
 use crate::api::{Batch, Source};
 use crate::error::{RecordPlace, TaskError};
 use crate::input_plan::{Codec, Part};
-use crate::store::KeysReader;
+use crate::storage::store::KeysReader;
 
 /// The read size, chosen to fit in a core's cache along with the working set of user code.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::listing::path_of;
-use crate::objects::{CHUNK_BYTES, ObjectReader, Place, is_url};
+use crate::storage::objects::{CHUNK_BYTES, ObjectReader, Place, is_url};
 
 /// An open input file or object, which supports positional reads.
 pub(crate) enum InputSource {

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use super::rules::Rules;
+use super::settings::Rules;
 use crate::api::Output;
 use crate::error::TaskError;
-use crate::merge::Merge;
+use crate::task::merge::Merge;
 
 /// The accumulator of one key.
 enum Sum {

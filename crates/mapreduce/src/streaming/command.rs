@@ -12,8 +12,8 @@ use std::time::Duration;
 use rustix::io::retry_on_intr;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 
+use super::activity::{ActivityTimer, Stdin, TimedReader};
 use super::files::WorkingDirectory;
-use super::heartbeat::{ActivityTimer, Stdin, TimedReader};
 use super::stderr::StderrSummary;
 use super::{Commands, watchdog};
 use crate::error::TaskError;

@@ -23,15 +23,15 @@
 //! process reads one file or split, so a task with several small files runs the mapper once per
 //! file. A cancelled command is killed with its whole process group.
 
+mod activity;
 mod aggregate;
 mod command;
 mod fields;
 mod files;
-mod heartbeat;
 mod lines;
 mod order;
 mod partition;
-mod rules;
+mod settings;
 mod stderr;
 mod watchdog;
 
@@ -43,27 +43,27 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::api::{Batch, Output, Record, Records};
-use crate::buffer::{SortBuffer, Spiller};
 use crate::error::{RecordPlace, TaskError};
 use crate::input::{InputFile, MapTask, Part, plan};
-use crate::merge::{MergeContext, SortedRuns};
 use crate::shuffle::{Fetch, LocalFetch, ShuffleFile};
+use crate::task::buffer::{SortBuffer, Spiller};
+use crate::task::merge::{MergeContext, SortedRuns};
 use crate::task::{
     Attempt, Counters, MapFigures, MapOutput, Monitor, Program, ReduceOutput, ReduceTask,
     Selection, Unwatched, finish_map, lines, map_spiller, reduce_with, selection, write_output,
 };
 use command::{Child, Variables};
 
+use activity::Stdin;
 pub use command::{LOGS, TIME_LIMIT, check_command};
 pub use fields::Fields;
 pub use files::{FILES_BYTES_MAX, ShippedFile};
-use heartbeat::Stdin;
 pub use lines::ROWS;
 pub use order::Order;
 use partition::KeyPartition;
 pub use partition::Partitioning;
-use rules::Rules;
-pub use rules::{AGGREGATE, HADOOP, ORDER};
+use settings::Rules;
+pub use settings::{AGGREGATE, HADOOP, ORDER};
 
 /// The variable that makes mappers receive raw input lines.
 pub const RAW_LINES: &str = "kontiki_raw_lines";

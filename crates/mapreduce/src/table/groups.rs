@@ -1,10 +1,10 @@
 //! The aggregation mapper, which turns each row into a group key and a tally.
 
-use super::answer::{CELL_END, EVIDENCE, GROUP, ZERO};
+use super::aggregate::{CELL_END, EVIDENCE, GROUP, ZERO};
 use super::evidence::{Evidence, ExampleCell};
+use super::location::RowLocation;
 use super::mapper::MapRow;
 use super::number::{Cell, ImpliedMark, Number, read};
-use super::place::RowLocation;
 use super::rows::TableRow;
 use super::tally::Tally;
 use super::{Function, Mark, NOT_UTF8, Question, composed};

@@ -4,13 +4,13 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::cuts::Quoting;
 use super::number::{Cell, read};
 use super::rows::RowReader;
+use super::splits::Quoting;
 use super::{Format, Hints, NOT_UTF8, composed, trimmed, unreadable};
 use crate::input::{BatchReader, plan};
 use crate::input_plan::{InputError, InputFile};
-use crate::store::is_store;
+use crate::storage::store::is_store;
 
 /// The layout of one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::cuts::FirstLines;
 use super::layout::{Layout, Shape, find};
-use super::reading::PartParser;
+use super::parser::PartParser;
 use super::rows::{TableRow, Values};
+use super::splits::FirstLines;
 use super::tables::Tables;
 use super::{Hints, composed};
 use crate::api::{Batch, Source};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::reading::PartParser;
+use super::parser::PartParser;
 use super::rows::TableRow;
 use super::tables::Tables;
 use crate::api::{Batch, Emit, Mapper, Record, Source};

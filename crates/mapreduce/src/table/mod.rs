@@ -10,38 +10,38 @@
 //! reducers as *evidence*: for example, `1.234` in one split means 1234 if another split contains
 //! `12,50`.
 
-mod answer;
-mod checks;
-mod cuts;
+mod aggregate;
 mod decimal;
 mod evidence;
 mod groups;
 mod json;
 mod layout;
 mod lines;
+mod location;
 mod mapper;
 mod number;
-mod place;
+mod parser;
 mod quotes;
-mod reading;
 mod rows;
+mod splits;
 mod tables;
 mod tally;
+mod validation;
 
 use std::io;
 
 use serde::{Deserialize, Serialize};
 
-pub use answer::Answer;
-pub use cuts::{FirstLines, keep_rows};
+pub use aggregate::Answer;
 pub use layout::Layout;
 pub use lines::{PartLines, RowLines};
 pub use mapper::{MapRow, Rows};
 pub use rows::TableRow;
+pub use splits::{FirstLines, keep_rows};
 pub use tables::Tables;
 
 use crate::input_plan::InputError;
-use crate::letters::composed;
+use crate::text::tokenizer::composed;
 
 /// The file format of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 
 use csv_core::{ReadRecordResult, Reader, ReaderBuilder};
 
-use super::checks::Checks;
-use super::place::RowLocation;
+use super::location::RowLocation;
 use super::trimmed;
+use super::validation::Checks;
 use crate::error::UserError;
 
 /// A parser that splits rows into cells.

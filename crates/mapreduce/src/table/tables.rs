@@ -4,8 +4,8 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::cuts::{FirstLines, align};
 use super::layout::{self, Layout};
+use super::splits::{FirstLines, align};
 use super::{Hints, unreadable};
 use crate::input_plan::{InputError, InputFile, MapTask, Part};
 

@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 
 use memchr::memchr_iter;
 
-use super::direct::{self, LineSink};
+use super::buffer::{CombineBuffer, SortBuffer, SpillStats, Spiller};
+use super::line_sink::{self, LineSink};
+use super::merge::{MergeContext, SortedRuns};
 use super::{Attempt, Counters, Monitor, Selection, open_part};
 use crate::api::{Batch, Emit, Job, Mapper, Record, records};
-use crate::buffer::{CombineBuffer, SortBuffer, SpillStats, Spiller};
 use crate::error::{RecordPlace, TaskError, UserError};
 use crate::input::MapTask;
-use crate::merge::{MergeContext, SortedRuns};
 use crate::shuffle::{FileIdentity, LocalFetch, ShuffleFile, ShuffleWriter};
 
 /// The number of spills above which a map task merges its runs for the reducers.
@@ -92,7 +92,7 @@ pub(super) fn run<J: Job>(
 ) -> Result<MapOutput, TaskError> {
     let mut records = Records::of(task, attempt, selection(task, attempt), monitor);
     if attempt.reduces == 0 {
-        return direct::write(task, attempt, |output| {
+        return line_sink::write(task, attempt, |output| {
             let mut direct = LineSink::new(output);
             records.map(job, &mut direct, LineSink::take_error)?;
             let mut figures = records.figures;

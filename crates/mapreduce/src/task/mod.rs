@@ -5,8 +5,11 @@
 //! attempt. It can be cancelled through its [`Monitor`]. A cancelled or failed attempt leaves no
 //! files behind.
 
-mod direct;
+pub(crate) mod buffer;
+mod line_sink;
 mod map;
+pub(crate) mod merge;
+mod monitor;
 mod output;
 mod program;
 mod reduce;
@@ -18,12 +21,12 @@ use std::path::PathBuf;
 use crate::error::TaskError;
 use crate::input::{BatchReader, Part};
 
-pub use crate::counters::Counters;
-pub use crate::directories::make_folder;
-pub use crate::monitor::{Monitor, Unwatched};
-pub(crate) use direct::write as write_output;
+pub use crate::api::counters::Counters;
+pub use crate::storage::directories::make_folder;
+pub(crate) use line_sink::write as write_output;
 pub use map::{MapFigures, MapOutput};
 pub(crate) use map::{begin as map_spiller, finish as finish_map, lines, selection};
+pub use monitor::{Monitor, Unwatched};
 pub(crate) use output::put_in_place;
 pub use output::{commit, output_name};
 pub use program::{Compiled, Program};

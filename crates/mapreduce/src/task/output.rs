@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use crate::directories::sync_directory;
 use crate::error::TaskError;
-use crate::names::Names;
+use crate::output::names::Names;
+use crate::storage::directories::sync_directory;
 
 /// Returns the default name of the output file of reduce task `reduce`.
 pub fn output_name(reduce: u32) -> String {

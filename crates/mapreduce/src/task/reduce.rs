@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use super::map::guarded;
+use super::merge::{Merge, MergeContext, SortedRuns};
 use super::output::OutputFile;
 use super::{Attempt, Counters, Monitor};
 use crate::api::{Job, Output, Reducer, ValueSource, Values};
 use crate::error::TaskError;
-use crate::merge::{Merge, MergeContext, SortedRuns};
 use crate::shuffle::{Bucket, Fetch};
 
 /// The input of one reduce task.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::Counters;
-use super::direct::LineSink;
+use super::line_sink::LineSink;
 use super::output::OutputFile;
 use crate::api::{Emit, Job, Mapper, Output, Reducer, ValueSource, Values, records};
 use crate::error::TaskError;

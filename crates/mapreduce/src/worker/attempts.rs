@@ -16,9 +16,9 @@ use tokio::time::sleep;
 use super::fetch::{OutputLocations, Outputs};
 use super::state::AttemptMonitor;
 use super::{Shared, WorkerJob};
-use crate::clock::now;
 use crate::error::TaskError;
 use crate::input::InputFiles;
+use crate::runtime::clock::now;
 use crate::shuffle::ShuffleError;
 use crate::task::{self, Attempt, MapFigures, MapOutput, Monitor, ReduceFigures, ReduceTask};
 

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use super::shuffle_service::{READ_BYTES_MAX, crc_of};
 use super::{PeerConnections, Shared};
-use crate::proto::{BucketRequest, MapOutputsReply, ReadRequest};
+use crate::rpc::proto::{BucketRequest, MapOutputsReply, ReadRequest};
 use crate::shuffle::{Bucket, Fetch, FileIdentity, LocalFetch, Run, ShuffleError};
 
 /// The number of tries before an unresponsive worker's output is reported as lost.
@@ -37,7 +37,7 @@ pub(super) struct OutputLocations {
 }
 
 impl OutputLocations {
-    pub(super) fn learn(&mut self, reply: crate::proto::MapOutputsReply) {
+    pub(super) fn learn(&mut self, reply: crate::rpc::proto::MapOutputsReply) {
         self.next = reply.next;
         for output in reply.outputs {
             let (attempt, worker) = (AttemptId(output.attempt), WorkerId(output.worker));

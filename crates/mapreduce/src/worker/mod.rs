@@ -24,20 +24,20 @@ use tokio::time::{sleep, timeout};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-use crate::access::{Authenticated, Security, connect};
-use crate::clock::now;
-use crate::coordinators::Coordinators;
-use crate::description::Description;
 use crate::error::TaskError;
 use crate::input::InputFiles;
-use crate::jobs::Jobs;
-use crate::proto::shuffle_client::ShuffleClient;
-use crate::proto::shuffle_server::ShuffleServer;
-use crate::proto::{
+use crate::job::description::Description;
+use crate::job::registry::Jobs;
+use crate::rpc::access::{Authenticated, Security, connect};
+use crate::rpc::failover::Coordinators;
+use crate::rpc::proto::shuffle_client::ShuffleClient;
+use crate::rpc::proto::shuffle_server::ShuffleServer;
+use crate::rpc::proto::{
     self, Heard, MESSAGE_BYTES_MAX, MapOutputsRequest, PullRequest, RegisterRequest, ReportRequest,
     assignment_from, attempt_from, attempt_to, held_to, report_to, sign_to, verdict_from,
 };
-use crate::store::{self, KeptViews};
+use crate::runtime::clock::now;
+use crate::storage::store::{self, KeptViews};
 use crate::task::{MEMORY_BYTES_MIN, Program};
 use directory::WorkerDirectory;
 pub use fetch::MapOutputs;

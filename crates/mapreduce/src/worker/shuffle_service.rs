@@ -6,8 +6,8 @@ use kontiki_schedule::{AttemptId, AttemptRef, JobId, TaskId};
 use tonic::{Request, Response, Status};
 
 use super::Shared;
-use crate::proto::shuffle_server::Shuffle;
-use crate::proto::{self, BucketReply, BucketRequest, ReadReply, ReadRequest};
+use crate::rpc::proto::shuffle_server::Shuffle;
+use crate::rpc::proto::{self, BucketReply, BucketRequest, ReadReply, ReadRequest};
 use crate::shuffle::{self, ShuffleError, ShuffleFile};
 
 /// The maximum length of one read, in bytes.

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use kontiki_mapreduce::access::{Secret, Security, Tls};
 use kontiki_mapreduce::client::{Client, ClientError};
-use kontiki_mapreduce::jobs::Jobs;
-use kontiki_mapreduce::spec::Application;
+use kontiki_mapreduce::job::registry::Jobs;
+use kontiki_mapreduce::job::spec::Application;
+use kontiki_mapreduce::rpc::access::{Secret, Security, Tls};
 use kontiki_mapreduce::worker::{Worker, WorkerConfig, WorkerError};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::time::timeout;

@@ -4,14 +4,14 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kontiki_mapreduce::access::Security;
 use kontiki_mapreduce::client::{Client, SubmitOptions};
 use kontiki_mapreduce::coordinator::{Coordinator, CoordinatorConfig};
-use kontiki_mapreduce::description::Description;
 use kontiki_mapreduce::input::list;
-use kontiki_mapreduce::jobs::Jobs;
-use kontiki_mapreduce::proto::JobStatus;
-use kontiki_mapreduce::spec::Application;
+use kontiki_mapreduce::job::description::Description;
+use kontiki_mapreduce::job::registry::Jobs;
+use kontiki_mapreduce::job::spec::Application;
+use kontiki_mapreduce::rpc::access::Security;
+use kontiki_mapreduce::rpc::proto::JobStatus;
 use kontiki_mapreduce::streaming::Commands;
 use kontiki_mapreduce::task::output_name;
 use kontiki_mapreduce::worker::{Worker, WorkerConfig};

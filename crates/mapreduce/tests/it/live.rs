@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use kontiki_mapreduce::client::Client;
 use kontiki_mapreduce::input::list;
-use kontiki_mapreduce::jobs::Jobs;
+use kontiki_mapreduce::job::registry::Jobs;
+use kontiki_mapreduce::job::spec::Application;
 use kontiki_mapreduce::shuffle::{Fetch, RunReader};
-use kontiki_mapreduce::spec::Application;
 use kontiki_mapreduce::streaming::Commands;
 use kontiki_mapreduce::task::output_name;
 use tokio::time::{sleep, timeout};

@@ -2,12 +2,12 @@
 
 mod access;
 mod cluster;
-mod cuts;
 mod failures;
 mod fuzz;
 mod live;
 mod objects;
 mod own_job;
+mod splits;
 mod tables;
 mod words;
 

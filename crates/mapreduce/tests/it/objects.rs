@@ -2,12 +2,12 @@
 //! process.
 
 use kontiki_mapreduce::client::{Client, SubmitOptions};
-use kontiki_mapreduce::description::Description;
-use kontiki_mapreduce::destination::Destination;
 use kontiki_mapreduce::input::{SPLIT_BYTES, list, plan};
+use kontiki_mapreduce::job::description::Description;
+use kontiki_mapreduce::job::spec::Application;
 use kontiki_mapreduce::local::{LocalJob, Progress, run};
-use kontiki_mapreduce::objects::Place;
-use kontiki_mapreduce::spec::Application;
+use kontiki_mapreduce::output::destination::Destination;
+use kontiki_mapreduce::storage::objects::Place;
 use kontiki_mapreduce::streaming::{Commands, Streaming};
 use kontiki_mapreduce::task::{Compiled, Program, output_name};
 
@@ -116,7 +116,7 @@ async fn workers_read_objects_and_upload_their_output() {
         });
         let status = ended(&client, job).await;
         assert_eq!((status.state, status.error.as_str()), (1, ""));
-        let program = kontiki_mapreduce::jobs::Jobs::new().program(&application).unwrap();
+        let program = kontiki_mapreduce::job::registry::Jobs::new().program(&application).unwrap();
         let files = files.clone();
         let (found, expected) = tokio::task::spawn_blocking(move || {
             (sorted(&read(&output, 3)), sorted(&[sequential(&*program, &files)]))

@@ -4,7 +4,7 @@ use std::io::{Write, stderr};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kontiki_mapreduce::local::Summary;
-use kontiki_mapreduce::proto::JobStatus;
+use kontiki_mapreduce::rpc::proto::JobStatus;
 
 use crate::mr::report::users;
 

@@ -6,17 +6,17 @@ use std::process::exit;
 use std::thread::sleep;
 use std::time::Duration;
 
-use kontiki_mapreduce::access::Security;
 use kontiki_mapreduce::api::{
     Emit, HashPartition, Job, Mapper, NoCombiner, Output, Record, Reducer, Values,
 };
 use kontiki_mapreduce::client::{Client, JOB_DONE, SubmitOptions};
 use kontiki_mapreduce::coordinator::{Coordinator, CoordinatorConfig};
-use kontiki_mapreduce::description::Description;
 use kontiki_mapreduce::error::{TaskError, UserError};
 use kontiki_mapreduce::input::{SPLIT_BYTES, list, plan};
-use kontiki_mapreduce::jobs::Jobs;
-use kontiki_mapreduce::spec::{Application, REDUCES};
+use kontiki_mapreduce::job::description::Description;
+use kontiki_mapreduce::job::registry::Jobs;
+use kontiki_mapreduce::job::spec::{Application, REDUCES};
+use kontiki_mapreduce::rpc::access::Security;
 use kontiki_mapreduce::worker::{Worker, WorkerConfig};
 use tokio::runtime::Runtime;
 

@@ -1,0 +1,404 @@
+//! A journal in a Kontiki store, with leader election for coordinator failover.
+//!
+//! The prefix holds one key for the *seat*, which records the journal's owner and its range of
+//! batches, and further keys for the batches of records. Every journal write is a transaction that
+//! updates the seat, conditional on the version that the previous write left. The seat's version
+//! thus serves as both a lease and a fencing token:
+//!
+//! - The leader renews the seat at least every [`CONFIRM_EVERY`]. A standby polls the seat's
+//!   version. If it is unchanged for the takeover interval, the standby takes the seat with a
+//!   compare-and-set on that version. Each machine only measures durations on its own clock.
+//! - A deposed leader fails on its next write. It sends no replies later than half the takeover
+//!   interval after the start of its last successful write, so all its replies precede the
+//!   takeover.
+//!
+//! All keys share a hash tag, so they are in the same group.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_client::{Client, Compare, Op, OpResult, Version};
+use kontiki_schedule::{Journal, Record};
+use kontiki_types::Instant;
+use kontiki_wal::random_u64;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::JournalError;
+use crate::runtime::clock::now;
+use crate::storage::store::{StoreUrl, block_on, client, is_transient, to_io_error};
+
+/// The maximum interval between seat renewals.
+pub(crate) const CONFIRM_EVERY: Duration = Duration::from_secs(1);
+/// The interval at which a standby polls the seat.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The delay between write retries.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long the store may be unavailable before the coordinator exits.
+const UNAVAILABLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The size of one part of a batch, which is far below the entry size limit.
+const PART_BYTES: usize = 1 << 20;
+/// The number of keys deleted per request.
+const DELETE_BATCH_KEYS: usize = 512;
+/// The journal size up to which compaction is skipped.
+const COMPACT_BYTES_MIN: usize = 64 << 10;
+
+/// The value of the seat key, stored as JSON.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Seat {
+    /// The format version.
+    format: u32,
+    /// A random id for the coordinator that holds the seat, or empty if the seat is free.
+    owner: String,
+    /// The owner's address, for display.
+    address: String,
+    /// How long the seat must be unchanged before a standby may take it.
+    takeover_ms: u64,
+    /// A counter that is incremented by every write.
+    beat: u64,
+    /// The journal's first batch, inclusive.
+    first: u64,
+    /// The next batch to write, which is the journal's exclusive end.
+    next: u64,
+}
+
+const FORMAT: u32 = 1;
+
+/// The journal's location in the store.
+#[derive(Clone, Debug)]
+struct JournalLocation {
+    url: String,
+    store: StoreUrl,
+}
+
+impl JournalLocation {
+    fn seat(&self) -> Bytes {
+        [&self.store.prefix, &b"{coordinator}seat"[..]].concat().into()
+    }
+
+    fn part(&self, batch: u64, part: u64) -> Bytes {
+        let name = format!("{{coordinator}}batch-{batch:016x}-{part:08x}");
+        [&self.store.prefix, name.as_bytes()].concat().into()
+    }
+
+    fn failed(&self, source: std::io::Error) -> JournalError {
+        JournalError::Store { url: self.url.clone(), source }
+    }
+
+    async fn client(&self) -> Result<Client, JournalError> {
+        client(&self.store.addresses, true).await.map_err(|error| self.failed(error))
+    }
+
+    /// Reads the seat, and returns it with its raw value and version.
+    async fn read_seat(
+        &self,
+        client: &Client,
+    ) -> Result<Option<(Seat, Bytes, Version)>, SeatReadError> {
+        let found = match client.get(self.seat()).await {
+            Ok(found) => found,
+            Err(error) if is_transient(&error) => {
+                return Err(SeatReadError::Transient(to_io_error(&error)));
+            }
+            Err(error) => return Err(SeatReadError::Fatal(self.failed(to_io_error(&error)))),
+        };
+        let Some(found) = found else { return Ok(None) };
+        let seat: Seat = serde_json::from_slice(&found.value)
+            .map_err(|error| SeatReadError::Fatal(self.failed(error.into())))?;
+        if seat.format != FORMAT {
+            let why = format!("unsupported journal format {}, expected {FORMAT}", seat.format);
+            return Err(SeatReadError::Fatal(self.failed(std::io::Error::other(why))));
+        }
+        Ok(Some((seat, found.value, found.version)))
+    }
+}
+
+enum SeatReadError {
+    Transient(std::io::Error),
+    Fatal(JournalError),
+}
+
+/// A store journal that this coordinator owns.
+pub(crate) struct StoreJournal {
+    place: JournalLocation,
+    client: Client,
+    seat: Seat,
+    version: Version,
+    /// The start time of the last successful write.
+    confirmed: Instant,
+    /// The size of the last checkpoint. `appended_bytes` counts the bytes written since.
+    replaced_bytes: usize,
+    appended_bytes: usize,
+}
+
+impl StoreJournal {
+    /// Waits until the seat at `url` is free or has not been renewed for its takeover interval, and
+    /// acquires it. Calls `on_leader` with the leader's address whenever the leader changes.
+    ///
+    /// # Cancel safety
+    /// Cancel safe. If the seat was already acquired, it expires after the takeover interval.
+    pub(crate) async fn take(
+        url: &[u8],
+        address: &str,
+        takeover: Duration,
+        mut on_leader: impl FnMut(&str),
+    ) -> Result<Self, JournalError> {
+        let name = String::from_utf8_lossy(url).into_owned();
+        let failed = |source| JournalError::Store { url: name.clone(), source };
+        let store = StoreUrl::parse(url).map_err(failed)?;
+        let place = JournalLocation { url: name.clone(), store };
+        let client = place.client().await?;
+        let owner = format!("{:016x}", random_u64().map_err(failed)?);
+        let mut seen = (Version::ABSENT, now());
+        let mut known = String::new();
+        loop {
+            let found = match place.read_seat(&client).await {
+                Ok(found) => found,
+                Err(SeatReadError::Transient(error)) => {
+                    tracing::warn!(%error, journal = name, "cannot read the leader election key");
+                    // The leader may have renewed the seat unobserved, so restart the timer.
+                    seen.1 = now();
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                Err(SeatReadError::Fatal(error)) => return Err(error),
+            };
+            let version = found.as_ref().map_or(Version::ABSENT, |(_, _, version)| *version);
+            if version != seen.0 {
+                seen = (version, now());
+            }
+            let (first, next) = match &found {
+                None => (0, 0),
+                Some((seat, _, _)) => {
+                    let interval = Duration::from_millis(seat.takeover_ms);
+                    if !seat.owner.is_empty() && now().since(seen.1) < interval {
+                        if known != seat.owner {
+                            on_leader(&seat.address);
+                            known.clone_from(&seat.owner);
+                        }
+                        sleep(POLL_INTERVAL).await;
+                        continue;
+                    }
+                    (seat.first, seat.next)
+                }
+            };
+            let takeover_ms = takeover.as_millis() as u64;
+            let (owner, address) = (owner.clone(), address.to_owned());
+            let seat = Seat { format: FORMAT, owner, address, takeover_ms, beat: 0, first, next };
+            let (place, client) = (place.clone(), client.clone());
+            let mut journal = Self {
+                place,
+                client,
+                seat: seat.clone(),
+                version,
+                confirmed: now(),
+                replaced_bytes: 0,
+                appended_bytes: 0,
+            };
+            match journal.write(seat, Vec::new()).await {
+                Ok(()) => return Ok(journal),
+                // Another standby won the race.
+                Err(JournalError::Deposed { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Reads all records in the journal.
+    pub(crate) async fn records(&self) -> Result<Vec<Record>, JournalError> {
+        let mut records = Vec::new();
+        for batch in self.seat.first..self.seat.next {
+            let bytes = self.read_batch(batch).await?;
+            let failed =
+                |error| JournalError::Record { place: self.place.url.clone(), index: batch, error };
+            let mut rest = bytes.as_slice();
+            while let Some((length, after)) = rest.split_first_chunk() {
+                let length = u32::from_le_bytes(*length) as usize;
+                let Some((record, after)) = after.split_at_checked(length) else {
+                    let why = std::io::Error::other(format!("batch {batch} is truncated"));
+                    return Err(self.place.failed(why));
+                };
+                records.push(Record::decode(record).map_err(failed)?);
+                rest = after;
+            }
+        }
+        Ok(records)
+    }
+
+    async fn read_batch(&self, batch: u64) -> Result<Vec<u8>, JournalError> {
+        let mut bytes = Vec::new();
+        for part in 0.. {
+            let found = self.client.get(self.place.part(batch, part)).await;
+            let found = found.map_err(|error| self.place.failed(to_io_error(&error)))?;
+            let found = found.map(|found| found.value);
+            match found.as_deref().and_then(<[u8]>::split_first) {
+                Some((is_last, content)) => {
+                    bytes.extend_from_slice(content);
+                    if *is_last == 1 {
+                        break;
+                    }
+                }
+                None => {
+                    let why = format!("part {part} of batch {batch} is missing");
+                    return Err(self.place.failed(std::io::Error::other(why)));
+                }
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Replaces the journal's content with `records`, then deletes the old batches.
+    pub(crate) async fn replace(&mut self, records: &[Record]) -> Result<(), JournalError> {
+        let before = self.seat.first..self.seat.next;
+        self.append_batch(records, true).await?;
+        let mut batches: Vec<u64> = before.collect();
+        // The part counts are unknown, so delete part 0 of every batch, then part 1 of the batches
+        // that had a part 0, and so on.
+        for part in 0.. {
+            let mut had = Vec::new();
+            for some in batches.chunks(DELETE_BATCH_KEYS) {
+                let key = |batch: &u64| self.place.part(*batch, part);
+                let deletes = some.iter().map(|batch| Op::Delete { key: key(batch) });
+                // Best effort: leftover parts are harmless.
+                let results = self.client.batch(deletes).await.unwrap_or_default();
+                let found = |result: &OpResult| matches!(result, OpResult::Delete { found: true });
+                let there = some.iter().zip(&results).filter(|(_, result)| found(result));
+                had.extend(there.map(|(batch, _)| *batch));
+            }
+            if had.is_empty() {
+                break;
+            }
+            batches = had;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the journal has grown enough to compact it with [`StoreJournal::replace`].
+    pub(super) fn is_long(&self) -> bool {
+        self.appended_bytes > self.replaced_bytes.max(COMPACT_BYTES_MIN)
+    }
+
+    /// Runs [`StoreJournal::replace`] synchronously, for the scheduler thread.
+    pub(super) fn compact(&mut self, records: &[Record]) -> Result<(), JournalError> {
+        wait_for(self, async |journal| journal.replace(records).await)
+    }
+
+    async fn append_batch(&mut self, records: &[Record], only: bool) -> Result<(), JournalError> {
+        let mut bytes = Vec::new();
+        for record in records {
+            let record = record.encode();
+            bytes.extend_from_slice(&(record.len() as u32).to_le_bytes());
+            bytes.extend_from_slice(&record);
+        }
+        if only {
+            (self.replaced_bytes, self.appended_bytes) = (bytes.len(), 0);
+        } else {
+            self.appended_bytes += bytes.len();
+        }
+        let batch = self.seat.next;
+        let parts = bytes.len().div_ceil(PART_BYTES).max(1);
+        for (number, part) in (1..=parts).zip(bytes.chunks(PART_BYTES).chain([&[][..]])) {
+            let is_last = number == parts;
+            let value = [&[u8::from(is_last)], part].concat().into();
+            let set = Op::Set { key: self.place.part(batch, number as u64 - 1), value };
+            let mut seat = self.seat.clone();
+            if is_last {
+                // The commit point: the batch joins the journal with its last part.
+                seat.next = batch + 1;
+                if only {
+                    seat.first = batch;
+                }
+            }
+            self.write(seat, vec![set]).await?;
+        }
+        Ok(())
+    }
+
+    /// Atomically executes `ops` and sets the seat to `to` with the next beat, provided that this
+    /// coordinator still holds the seat.
+    async fn write(&mut self, to: Seat, ops: Vec<Op>) -> Result<(), JournalError> {
+        let to = Seat { beat: self.seat.beat + 1, ..to };
+        let value: Bytes =
+            serde_json::to_vec(&to).map_err(|error| self.place.failed(error.into()))?.into();
+        let mut ops = ops;
+        ops.push(Op::Set { key: self.place.seat(), value: value.clone() });
+        let first = now();
+        loop {
+            let begun = now();
+            let compare = [Compare::version(self.place.seat(), self.version)];
+            let why = match self.client.transaction(compare, ops.clone()).await {
+                Ok(Some(results)) => {
+                    if let Some(OpResult::Set(version)) = results.last() {
+                        self.version = *version;
+                    }
+                    (self.seat, self.confirmed) = (to, begun);
+                    return Ok(());
+                }
+                Ok(None) => None,
+                Err(error) if is_transient(&error) => Some(to_io_error(&error)),
+                Err(error) => return Err(self.place.failed(to_io_error(&error))),
+            };
+            // An earlier try of this write may have succeeded, so read the seat to find out.
+            match self.place.read_seat(&self.client).await {
+                Ok(Some((_, found, version))) if found == value => {
+                    self.version = version;
+                    (self.seat, self.confirmed) = (to, first);
+                    return Ok(());
+                }
+                Ok(Some((_, _, version))) if version == self.version => {}
+                Ok(None) if self.version == Version::ABSENT => {}
+                Ok(Some((seat, _, _))) => return Err(JournalError::Deposed { by: seat.address }),
+                Ok(None) => return Err(JournalError::Deposed { by: "unknown".to_owned() }),
+                Err(SeatReadError::Transient(error))
+                    if now().since(first) > UNAVAILABLE_TIMEOUT =>
+                {
+                    return Err(self.place.failed(error));
+                }
+                Err(SeatReadError::Transient(_)) => {}
+                Err(SeatReadError::Fatal(error)) => return Err(error),
+            }
+            if let Some(error) = why {
+                tracing::warn!(%error, journal = self.place.url, "journal write failed, retrying");
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// See [`AnyJournal::confirm`](super::AnyJournal::confirm).
+    pub(crate) fn confirm(&mut self, now: Instant) -> Result<(), JournalError> {
+        let takeover = Duration::from_millis(self.seat.takeover_ms);
+        if now.since(self.confirmed) < CONFIRM_EVERY.min(takeover / 2) {
+            return Ok(());
+        }
+        let seat = self.seat.clone();
+        wait_for(self, async |journal| journal.write(seat, Vec::new()).await)
+    }
+
+    /// Releases the seat.
+    pub(crate) fn release(&mut self) {
+        let seat = Seat { owner: String::new(), ..self.seat.clone() };
+        // If this fails, the standby has to wait for the takeover interval.
+        let _ = wait_for(self, async |journal| journal.write(seat, Vec::new()).await);
+    }
+}
+
+impl Journal for StoreJournal {
+    type Error = JournalError;
+
+    fn append(&mut self, records: &[Record]) -> Result<(), JournalError> {
+        wait_for(self, async |journal| journal.append_batch(records, false).await)
+    }
+}
+
+/// Blocks the scheduler thread on an async journal operation.
+fn wait_for(
+    journal: &mut StoreJournal,
+    call: impl AsyncFnOnce(&mut StoreJournal) -> Result<(), JournalError>,
+) -> Result<(), JournalError> {
+    let mut done = Ok(());
+    let run = block_on(async {
+        done = call(journal).await;
+        Ok(())
+    });
+    run.map_err(|error| journal.place.failed(error))?;
+    done
+}

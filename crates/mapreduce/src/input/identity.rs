@@ -1,0 +1,273 @@
+//! Input file resolution and change detection.
+//!
+//! Input names keep the user's spelling. A worker runs in a different directory, perhaps on another
+//! machine, so the job description carries:
+//! - the base directory for relative names;
+//! - a *sample* of each file, which is a checksum of a few pieces of it. Copies on different
+//!   machines have the same sample, although their timestamps and inode numbers differ.
+//!
+//! Within one process, a file must also keep its inode number and modification time, and an object
+//! its ETag. A file that changed during the job would produce results that match none of its
+//! versions.
+
+use std::collections::BTreeMap;
+use std::env;
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use serde::{Deserialize, Serialize};
+
+use super::listing::path_of;
+use super::source::{InputSource, Version};
+use crate::input_plan::{MapTask, Part};
+use crate::storage::objects::is_url;
+
+/// The number of pieces in a sample, spread evenly over the file.
+const PIECES: u64 = 8;
+/// The size of each piece. A file no larger than all pieces together is checksummed in full.
+const PIECE_BYTES: u64 = 4096;
+
+/// The identity of a job's input files, as recorded at submission.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct InputIdentity {
+    /// The base directory for relative names, or empty for the current directory.
+    folder: Vec<u8>,
+    /// The checksum of each file's name and its sample, by input file index.
+    samples: BTreeMap<u32, (u32, u32)>,
+}
+
+impl InputIdentity {
+    /// Uses the current directory as the base directory, and takes no samples.
+    pub(crate) fn here() -> Self {
+        let folder = logical_current_dir().map(PathBuf::into_os_string).unwrap_or_default();
+        Self { folder: folder.into_vec(), samples: BTreeMap::new() }
+    }
+
+    /// Returns a copy with samples of all files. Objects need none, because all machines read the
+    /// same ones. Blocking.
+    ///
+    /// # Errors
+    /// Fails if a file can no longer be read.
+    pub(crate) fn sampled(&self, maps: &[MapTask]) -> io::Result<Self> {
+        let mut samples = BTreeMap::new();
+        for part in maps.iter().flat_map(|map| &map.parts) {
+            let is_object = is_url(&part.name) && !part.name.starts_with(b"file:");
+            if part.keys.is_some() || is_object || samples.contains_key(&part.file) {
+                continue;
+            }
+            let (source, bytes) = InputSource::open(&self.find(&part.name))?;
+            if source.is_file() {
+                samples.insert(part.file, (crc32c::crc32c(&part.name), sample(&source, bytes)?));
+            }
+        }
+        Ok(Self { folder: self.folder.clone(), samples })
+    }
+
+    /// Resolves `name` against the base directory.
+    fn find(&self, name: &[u8]) -> Vec<u8> {
+        if self.folder.is_empty() || is_url(name) || name.starts_with(b"/") {
+            return name.to_vec();
+        }
+        path_of(&self.folder).join(path_of(name)).into_os_string().into_vec()
+    }
+}
+
+/// Returns the logical current directory (`$PWD`), without resolving symlinks, which may have
+/// different targets on another machine.
+pub(crate) fn logical_current_dir() -> io::Result<PathBuf> {
+    let real = env::current_dir()?;
+    let identity = |folder: &Path| fs::metadata(folder).map(|of| (of.dev(), of.ino()));
+    let named = env::var_os("PWD").map(PathBuf::from).filter(|named| named.is_absolute());
+    let same = named.filter(|named| identity(named).ok() == identity(&real).ok());
+    Ok(same.unwrap_or(real))
+}
+
+/// Computes the sampled checksum of a file's first `bytes` bytes.
+fn sample(source: &InputSource, bytes: u64) -> io::Result<u32> {
+    let mut checksum = 0;
+    let mut room = vec![0; PIECE_BYTES as usize];
+    for piece in 0..PIECES {
+        let offset = if bytes <= PIECES * PIECE_BYTES {
+            piece * PIECE_BYTES
+        } else {
+            // The first piece is at the start of the file, and the last one at its end.
+            let place = u128::from(bytes - PIECE_BYTES) * u128::from(piece);
+            u64::try_from(place / u128::from(PIECES - 1)).unwrap_or(0)
+        };
+        let mut filled = 0;
+        while let Some(rest) = room.get_mut(filled..).filter(|rest| !rest.is_empty()) {
+            match source.read_before(bytes, rest, offset + filled as u64)? {
+                0 => break,
+                read => filled += read,
+            }
+        }
+        checksum = crc32c::crc32c_append(checksum, room.get(..filled).unwrap_or_default());
+    }
+    Ok(checksum)
+}
+
+/// One process's access to a job's input files, with change detection.
+#[derive(Debug, Default)]
+pub struct InputFiles {
+    originals: InputIdentity,
+    /// The version of each file that was opened, by name.
+    seen: Mutex<BTreeMap<Vec<u8>, Version>>,
+}
+
+impl InputFiles {
+    /// Samples the input files of a job that runs in this process.
+    pub(crate) fn sampled(maps: &[MapTask]) -> Self {
+        // Ignore errors: a missing file will fail the task that reads it.
+        Self::of(InputIdentity::default().sampled(maps).unwrap_or_default())
+    }
+
+    pub(crate) fn of(originals: InputIdentity) -> Self {
+        Self { originals, seen: Mutex::default() }
+    }
+
+    /// Opens a part's file and returns it with its length. If the file has only grown, returns the
+    /// planned length.
+    ///
+    /// # Errors
+    /// Fails if the file is missing, or was modified or replaced.
+    pub(super) fn open(&self, part: &Part) -> io::Result<(InputSource, u64)> {
+        let name = self.originals.find(&part.name);
+        let (source, bytes) = InputSource::open(&name).map_err(|error| {
+            let named = name == part.name;
+            let why = || format!("{}: {error}", String::from_utf8_lossy(&name));
+            if named { error } else { io::Error::new(error.kind(), why()) }
+        })?;
+        let version = source.version()?;
+        let known = {
+            let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+            seen.get(&part.name).cloned()
+        };
+        // A log may grow during the job. It is read up to its planned length.
+        let has_grown = source.is_file() && bytes > part.file_bytes;
+        match known {
+            Some(known) if known == version => return Ok((source, bytes.min(part.file_bytes))),
+            Some(known) if !(has_grown && known.is_same_file(&version)) => {
+                return Err(io::Error::other("the file changed during the job"));
+            }
+            _ => {}
+        }
+        let expected = self.originals.samples.get(&part.file);
+        let expected = expected.filter(|(name, _)| *name == crc32c::crc32c(&part.name));
+        // If the file cannot be verified, return its actual length. The reader rejects a mismatch.
+        let is_known = match expected.filter(|_| bytes >= part.file_bytes) {
+            Some((_, expected)) if sample(&source, part.file_bytes)? == *expected => true,
+            Some(_) if has_grown => {
+                return Err(io::Error::other("the file changed during the job"));
+            }
+            Some(_) => {
+                let name = String::from_utf8_lossy(&name).into_owned();
+                let why =
+                    format!("{name} differs from the file on the machine that submitted the job");
+                return Err(io::Error::other(why));
+            }
+            None => false,
+        };
+        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.insert(part.name.clone(), version);
+        Ok((source, if is_known { part.file_bytes } else { bytes }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+    use std::os::unix::ffi::OsStrExt;
+
+    use super::super::{BatchReader, list, plan};
+    use super::*;
+
+    fn task(path: &Path) -> MapTask {
+        plan(&list(&[path.as_os_str().as_bytes()]).expect("listed"), 1 << 30).remove(0)
+    }
+
+    #[test]
+    fn a_copy_is_the_same_file_and_another_file_of_its_length_is_not() {
+        let folder = tempfile::tempdir().expect("a folder");
+        for bytes in [10, 100_000, 1_000_000] {
+            let path = folder.path().join("file");
+            let text: Vec<u8> = (0..bytes).map(|at| b'a' + (at % 23) as u8).collect();
+            fs::write(&path, &text).expect("written");
+            let task = task(&path);
+            let originals =
+                InputIdentity::here().sampled(std::slice::from_ref(&task)).expect("read");
+            let open = || InputFiles::of(originals.clone()).open(&task.parts[0]).map(drop);
+            open().expect("the file itself");
+            fs::remove_file(&path).expect("removed");
+            fs::write(&path, &text).expect("written");
+            open().expect("a copy");
+            for change in [0, bytes - 1] {
+                let mut other = text.clone();
+                other[change] = b'z';
+                fs::write(&path, other).expect("written");
+                let error = open().expect_err("another file");
+                assert!(error.to_string().contains("differs from the file"), "{error}");
+            }
+        }
+    }
+
+    #[test]
+    fn relative_names_begin_in_the_folder_of_the_job() {
+        let originals = InputIdentity { folder: b"/data/x".to_vec(), samples: BTreeMap::new() };
+        for (name, found) in [
+            ("in/a", "/data/x/in/a"),
+            ("../a", "/data/x/../a"),
+            ("/a", "/a"),
+            ("file:///a", "file:///a"),
+            ("s3://b/a", "s3://b/a"),
+        ] {
+            assert_eq!(originals.find(name.as_bytes()), found.as_bytes());
+        }
+    }
+
+    #[test]
+    fn a_log_that_grows_is_read_up_to_its_length() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("log");
+        fs::write(&path, "one\ntwo\n").expect("written");
+        let task = task(&path);
+        let originals =
+            InputIdentity::default().sampled(std::slice::from_ref(&task)).expect("read");
+        let files = InputFiles::of(originals);
+        let lines = || -> Result<Vec<u8>, String> {
+            let mut reader = BatchReader::open_of(&files, &task.parts[0], 0, 1000)
+                .map_err(|error| format!("{error:?}"))?;
+            let batch = reader.next_batch().map_err(|error| error.to_string())?;
+            Ok(batch.expect("lines").bytes.to_vec())
+        };
+        for more in ["three\n", "fo"] {
+            fs::OpenOptions::new()
+                .append(true)
+                .open(&path)
+                .unwrap()
+                .write_all(more.as_bytes())
+                .unwrap();
+            assert_eq!(lines().expect("read"), b"one\ntwo\n");
+        }
+        fs::write(&path, "another one that is longer\n").expect("written");
+        assert!(lines().expect_err("another file").contains("changed"));
+    }
+
+    #[test]
+    fn a_file_that_is_changed_between_two_looks_is_refused() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("file");
+        fs::write(&path, "one\n").expect("written");
+        let task = task(&path);
+        let files = InputFiles::default();
+        files.open(&task.parts[0]).map(drop).expect("opened");
+        files.open(&task.parts[0]).map(drop).expect("opened again");
+        fs::write(folder.path().join("new"), "two\n").expect("written");
+        fs::rename(folder.path().join("new"), &path).expect("replaced");
+        let error = files.open(&task.parts[0]).map(drop).expect_err("it is another one");
+        assert!(error.to_string().contains("changed"), "{error}");
+    }
+}

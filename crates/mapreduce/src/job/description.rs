@@ -1,0 +1,150 @@
+//! The job description, which the coordinator stores as an opaque payload for the workers.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::input::{InputFiles, InputIdentity, MapTask, logical_current_dir};
+use crate::job::spec::Application;
+use crate::output::destination::Destination;
+use crate::output::names::Names;
+use crate::storage::objects::is_url;
+use crate::storage::store::Fence;
+
+/// A planned job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    /// The application to run.
+    pub application: Application,
+    /// The map tasks. Workers open the input files under the same names.
+    pub maps: Vec<MapTask>,
+    /// The number of reduce tasks, or 0 for a map-only job.
+    pub reduces: u32,
+    /// The output directory or URL, which every worker must be able to write to.
+    output: Vec<u8>,
+    /// The fence that rejects writes from stale attempts, if the output goes to a Kontiki store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    fence: Option<Fence>,
+    /// The base directory and checksums with which workers locate and verify the input files.
+    #[serde(default)]
+    originals: InputIdentity,
+    /// Whether the output directory existed when the job was planned. If so, workers must see it.
+    #[serde(default)]
+    has_folder: bool,
+    /// The naming scheme for output files.
+    #[serde(default)]
+    names: Names,
+}
+
+impl Description {
+    /// Describes a job that writes to `output`. Relative input and output paths are resolved
+    /// against the current directory.
+    pub fn new(application: Application, maps: Vec<MapTask>, reduces: u32, output: &Path) -> Self {
+        let has_folder = output.is_dir();
+        let output = match logical_current_dir() {
+            Ok(folder) if !is_url(output.as_os_str().as_bytes()) => folder.join(output),
+            _ => output.to_path_buf(),
+        };
+        let output = output.into_os_string().into_vec();
+        let originals = InputIdentity::here();
+        Self {
+            application,
+            maps,
+            reduces,
+            output,
+            fence: None,
+            originals,
+            has_folder,
+            names: Names::default(),
+        }
+    }
+
+    /// Sets the naming scheme for output files.
+    #[must_use]
+    pub fn named(self, names: Names) -> Self {
+        Self { names, ..self }
+    }
+
+    /// Returns the naming scheme for output files.
+    pub(crate) fn names(&self) -> Names {
+        self.names
+    }
+
+    /// Returns the output directory, or the URL of the output prefix.
+    pub fn output(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.output))
+    }
+
+    /// Returns the output destination.
+    ///
+    /// # Errors
+    /// Fails if the URL does not name a supported store.
+    pub fn destination(&self) -> std::io::Result<Destination> {
+        Destination::behind(self.output(), self.fence.clone())
+    }
+
+    /// Returns a copy that is ready for submission: it has a fence, if the output needs one, and
+    /// sampled checksums of the input files. Blocking.
+    ///
+    /// # Errors
+    /// Fails if the output store is unreachable or an input file cannot be read.
+    pub fn fenced(&self) -> std::io::Result<Self> {
+        let originals = self.originals.sampled(&self.maps)?;
+        Ok(Self { fence: self.destination()?.begin()?, originals, ..self.clone() })
+    }
+
+    /// Returns the input file resolver for a worker.
+    pub(crate) fn input_files(&self) -> InputFiles {
+        InputFiles::of(self.originals.clone())
+    }
+
+    /// Creates `folder`, a directory for uncommitted output under [`Description::work`]. Fails if
+    /// the driver's output directory is not visible on this machine.
+    pub(crate) fn make_work(&self, folder: &Path) -> std::io::Result<()> {
+        if self.has_folder && folder.starts_with(self.output()) && !self.output().is_dir() {
+            // Another machine may have just created it, and a network file system may have cached
+            // its absence. Trying to create it asks the server.
+            match std::fs::create_dir(self.output()) {
+                Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+                made => {
+                    if made.is_ok() {
+                        std::fs::remove_dir(self.output())?;
+                    }
+                    let why = "output directory not found: workers and driver must share it";
+                    return Err(std::io::Error::new(std::io::ErrorKind::NotFound, why));
+                }
+            }
+        }
+        std::fs::create_dir_all(folder)
+    }
+
+    /// Returns the number of output files.
+    pub fn outputs(&self) -> u32 {
+        if self.reduces == 0 { self.maps.len() as u32 } else { self.reduces }
+    }
+
+    /// Returns the directory for uncommitted output. It is inside the output directory, so that a
+    /// rename commits a file. Returns `None` if the output goes to a store, in which case workers
+    /// stage it locally.
+    pub fn work(&self) -> Option<PathBuf> {
+        (!is_url(&self.output)).then(|| self.output().join("_work"))
+    }
+
+    /// Serializes the description.
+    ///
+    /// # Errors
+    /// Not expected to fail, since all fields are plain data.
+    pub fn encode(&self) -> Result<Vec<u8>, serde_json::Error> {
+        serde_json::to_vec(self)
+    }
+
+    /// Deserializes a description.
+    ///
+    /// # Errors
+    /// Fails if the bytes are malformed or come from an incompatible version.
+    pub fn decode(bytes: &[u8]) -> Result<Self, serde_json::Error> {
+        serde_json::from_slice(bytes)
+    }
+}

@@ -1,0 +1,5 @@
+//! Job definitions: the application, its serialized description, and the custom job registry.
+
+pub mod description;
+pub mod registry;
+pub mod spec;

@@ -1,0 +1,196 @@
+//! Job output destinations: a directory, an object store prefix, or keys in a Kontiki store.
+//!
+//! Output is committed in two steps. An attempt *prepares* it before requesting the commit grant,
+//! and it only becomes visible when the attempt *commits* it, by renaming a file or completing an
+//! upload. All calls block.
+
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use crate::output::names::Names;
+use crate::storage::directories::sync_directory;
+use crate::storage::objects::{Place, Upload, is_url};
+use crate::storage::store::{Fence, KeysOutput, PreparedKeys, is_store};
+use crate::task::put_in_place;
+
+/// The destination of a job's output.
+#[derive(Clone)]
+pub enum Destination {
+    /// A directory.
+    Folder(PathBuf),
+    /// A prefix in an object store.
+    Objects(Place),
+    /// A key prefix in a Kontiki store.
+    Keys(KeysOutput),
+}
+
+/// Output that is prepared but not yet committed.
+pub(crate) enum Prepared {
+    /// A file under a temporary name.
+    File { file: PathBuf, folder: PathBuf, name: String },
+    /// An upload that is not yet completed, and thus invisible.
+    Upload(Upload),
+    /// Keys that are not yet written.
+    Keys(PreparedKeys),
+}
+
+impl Destination {
+    /// Parses an output path or URL.
+    ///
+    /// # Errors
+    /// Fails if the URL does not name a supported store.
+    pub fn of(output: &Path) -> io::Result<Self> {
+        Self::behind(output, None)
+    }
+
+    /// Like `of`, but guards writes to a Kontiki store with `fence`. Used by workers.
+    pub(crate) fn behind(output: &Path, fence: Option<Fence>) -> io::Result<Self> {
+        let bytes = output.as_os_str().as_bytes();
+        if is_store(bytes) {
+            return KeysOutput::of(bytes, fence).map(Self::Keys);
+        }
+        if is_url(bytes) {
+            return Place::of(bytes).map(Self::Objects);
+        }
+        Ok(Self::Folder(output.to_path_buf()))
+    }
+
+    /// Returns whether the destination is empty. A missing directory counts as empty.
+    ///
+    /// # Errors
+    /// Fails if the destination cannot be listed.
+    pub fn is_empty(&self) -> io::Result<bool> {
+        match self {
+            Self::Folder(folder) => match fs::read_dir(folder) {
+                Ok(mut entries) => Ok(entries.next().is_none()),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
+                Err(error) => Err(error),
+            },
+            Self::Objects(prefix) => Ok(prefix.list()?.is_empty()),
+            Self::Keys(keys) => keys.is_empty(),
+        }
+    }
+
+    /// Creates the job's fence if the destination is a Kontiki store.
+    pub(crate) fn begin(&self) -> io::Result<Option<Fence>> {
+        match self {
+            Self::Keys(keys) => keys.begin().map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Finishes a job with `outputs` output files, after which no attempt can write to a Kontiki
+    /// store. Blocking.
+    ///
+    /// # Errors
+    /// Fails if the store is unreachable.
+    pub fn end(&self, outputs: u32) -> io::Result<()> {
+        match self {
+            Self::Keys(keys) => keys.end(outputs),
+            Self::Objects(prefix) => {
+                prefix.remove_stale_uploads();
+                Ok(())
+            }
+            Self::Folder(_) => Ok(()),
+        }
+    }
+
+    /// Prepares the synced `file` as output `number`.
+    pub(crate) fn prepare(&self, file: &Path, number: u32, names: Names) -> io::Result<Prepared> {
+        let name = names.of(number);
+        match self {
+            Self::Folder(folder) => {
+                let (file, folder) = (file.to_path_buf(), folder.clone());
+                Ok(Prepared::File { file, folder, name })
+            }
+            Self::Objects(prefix) => {
+                let upload = prefix.child(&name).upload(file)?;
+                // The data is uploaded, so the local copy is no longer needed.
+                let _ = fs::remove_file(file);
+                Ok(Prepared::Upload(upload))
+            }
+            Self::Keys(keys) => keys.prepare(file, number).map(Prepared::Keys),
+        }
+    }
+
+    /// Adds an auxiliary file, such as a file of skipped records.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written to the destination.
+    pub fn add(&self, file: &Path, name: &str) -> io::Result<()> {
+        match self {
+            Self::Folder(folder) => {
+                copy(file, &folder.join(name))?;
+                sync_directory(folder)
+            }
+            Self::Objects(prefix) => prefix.child(name).upload(file)?.finish(),
+            Self::Keys(keys) => keys.add(file, name),
+        }
+    }
+
+    /// Removes the first `outputs` output files, on a best-effort basis. In a Kontiki store,
+    /// removes all keys with the prefix.
+    pub fn remove_outputs(&self, outputs: u32) {
+        self.remove_named(outputs, Names::default());
+    }
+
+    /// Like `remove_outputs`, for the given naming scheme.
+    pub fn remove_named(&self, outputs: u32, names: Names) {
+        if let Self::Keys(keys) = self {
+            // Ignore errors: leftovers stay under the prefix, and the job is reported as failed.
+            let _ = keys.remove_all();
+            return;
+        }
+        for name in (0..outputs).map(|number| names.of(number)) {
+            // Ignore errors: leftovers are complete files, and the job is reported as failed.
+            let _ = match self {
+                Self::Folder(folder) => fs::remove_file(folder.join(name)),
+                Self::Objects(prefix) => prefix.child(&name).remove(),
+                Self::Keys(_) => Ok(()),
+            };
+        }
+    }
+
+    /// Syncs the output directory, which makes its entries durable.
+    pub(crate) fn sync(&self) -> io::Result<()> {
+        match self {
+            Self::Folder(folder) => sync_directory(folder),
+            Self::Objects(_) | Self::Keys(_) => Ok(()),
+        }
+    }
+}
+
+/// Copies a file and syncs the copy, but not its directory entry.
+fn copy(file: &Path, to: &Path) -> io::Result<()> {
+    fs::copy(file, to)?;
+    fs::File::open(to)?.sync_all()
+}
+
+impl Prepared {
+    /// Commits the output without syncing the directory. For callers with no competing attempts.
+    pub(crate) fn put_in_place(self) -> io::Result<()> {
+        match self {
+            Self::Keys(keys) => match keys.write()? {
+                None => Ok(()),
+                Some(_) => Err(io::Error::other("another attempt is writing the same keys")),
+            },
+            Self::File { file, folder, name } => put_in_place(&file, &folder, &name).map(drop),
+            Self::Upload(upload) => upload.finish(),
+        }
+    }
+
+    /// Commits the output durably. Returns `Some` if the commit was fenced off, in which case the
+    /// attempt needs a new grant.
+    pub(crate) fn commit(self) -> io::Result<Option<Self>> {
+        match self {
+            Self::File { file, folder, name } => {
+                put_in_place(&file, &folder, &name)?;
+                sync_directory(&folder).map(|()| None)
+            }
+            Self::Upload(upload) => upload.finish().map(|()| None),
+            Self::Keys(keys) => Ok(keys.write()?.map(Self::Keys)),
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The gRPC layer between the coordinator, workers and clients.
+
+pub mod access;
+pub(crate) mod failover;
+pub mod proto;

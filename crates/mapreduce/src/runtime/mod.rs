@@ -1,0 +1,3 @@
+//! Async runtime helpers.
+
+pub(crate) mod clock;

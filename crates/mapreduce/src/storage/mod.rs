@@ -1,0 +1,5 @@
+//! Storage backends for job input and output: directories, object stores and Kontiki stores.
+
+pub(crate) mod directories;
+pub mod objects;
+pub mod store;

@@ -1,0 +1,113 @@
+//! The `file:///PATH` backend, which treats a directory as an object store. Any file name is a
+//! valid key.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::{Path, PathBuf};
+
+use crate::storage::directories::{make_folder, sync_directory};
+
+/// The name prefix of unfinished uploads, which are not listed as objects.
+const UPLOAD: &[u8] = b".mr-upload-";
+
+/// Returns the path of a `file:` URL, or `None` for any other URL.
+pub(super) fn path_of(url: &[u8]) -> Option<io::Result<PathBuf>> {
+    let rest = url.strip_prefix(b"file://")?;
+    let path = rest.strip_prefix(b"localhost").unwrap_or(rest);
+    let mut parts = path.split(|byte| *byte == b'/');
+    let why = if !path.starts_with(b"/") {
+        "the path after file:// must start with a slash"
+    } else if parts.any(|part| part == b"." || part == b"..") {
+        "a key must not contain `.` or `..` segments"
+    } else {
+        return Some(Ok(PathBuf::from(std::ffi::OsString::from_vec(path.to_vec()))));
+    };
+    Some(Err(io::Error::new(io::ErrorKind::InvalidInput, why)))
+}
+
+pub(super) fn length(path: &Path) -> io::Result<Option<u64>> {
+    match fs::metadata(path) {
+        Ok(found) => Ok(Some(found.len()).filter(|_| found.is_file())),
+        Err(error) if is_absent(&error) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
+/// Recursively lists the files under a directory, with their lengths.
+pub(super) fn list(folder: &Path, found: &mut Vec<(Vec<u8>, u64)>) -> io::Result<()> {
+    let entries = match fs::read_dir(folder) {
+        Err(error) if is_absent(&error) => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let path = entry?.path();
+        if is_upload(&path) {
+            continue;
+        }
+        match fs::metadata(&path) {
+            Ok(of) if of.is_dir() => list(&path, found)?,
+            Ok(of) if of.is_file() => {
+                found.push(([b"file://", path.as_os_str().as_bytes()].concat(), of.len()));
+            }
+            // Skip special files, such as sockets, and dangling symlinks.
+            Ok(_) => {}
+            Err(error) if is_absent(&error) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
+fn is_upload(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_bytes().starts_with(UPLOAD))
+}
+
+/// A temporary file that is waiting to be renamed into place.
+pub(crate) struct Upload {
+    temporary: PathBuf,
+    path: PathBuf,
+}
+
+impl Upload {
+    /// Copies `file` to a hidden temporary file next to `path`, and syncs it.
+    pub(super) fn new(file: &Path, path: &Path) -> io::Result<Self> {
+        let folder = path.parent().unwrap_or(Path::new("/"));
+        make_folder(folder)?;
+        let number = kontiki_wal::random_u64()?;
+        let name = [UPLOAD, format!("{number:016x}").as_bytes()].concat();
+        let temporary = folder.join(std::ffi::OsStr::from_bytes(&name));
+        // From here on, `Drop` removes the temporary file on any error.
+        let upload = Self { temporary, path: path.to_path_buf() };
+        fs::copy(file, &upload.temporary)?;
+        File::open(&upload.temporary)?.sync_all()?;
+        Ok(upload)
+    }
+
+    /// Renames the file into place and syncs the directory.
+    pub(super) fn finish(&self) -> io::Result<()> {
+        fs::rename(&self.temporary, &self.path)?;
+        sync_directory(self.path.parent().unwrap_or(Path::new("/")))
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        // The file has either been renamed or is no longer needed.
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
+
+/// Removes the uploads left by killed processes. No upload to the directory may be in progress.
+pub(super) fn remove_stale_uploads(folder: &Path) {
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        if is_upload(&entry.path()) {
+            // Best effort: a leftover upload is never listed as an object.
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}

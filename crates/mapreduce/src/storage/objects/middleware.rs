@@ -1,0 +1,226 @@
+//! HTTP middleware that adapts the `object_store` client to S3's behavior.
+//!
+//! - Arbitrary keys can be listed and read: see [`keys`](super::keys).
+//! - Completing a large multipart upload can take minutes, so it has a longer timeout.
+//! - Requests fail fast if the service has never responded, and are retried longer otherwise.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use object_store::ClientOptions;
+use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+    ReqwestConnector,
+};
+use reqwest::StatusCode;
+
+use super::keys::{ESCAPE, decode_escape, escape_key};
+
+/// The timeout for completing a multipart upload.
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// How long to retry a service that has never responded.
+const FIRST_CONTACT: Duration = Duration::from_secs(5);
+
+/// A connector that wraps HTTP clients in this middleware.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Connector {
+    /// The credentials for re-signing rewritten requests.
+    pub(super) credentials: Arc<OnceLock<AwsCredentialProvider>>,
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        let patient = options.clone().with_timeout(COMPLETION_TIMEOUT);
+        Ok(HttpClient::new(S3Middleware {
+            quick: ReqwestConnector::default().connect(options)?,
+            patient: ReqwestConnector::default().connect(&patient)?,
+            credentials: Arc::clone(&self.credentials),
+            has_answered: AtomicBool::new(false),
+            first_failure: OnceLock::new(),
+        }))
+    }
+}
+
+#[derive(Debug)]
+struct S3Middleware {
+    quick: HttpClient,
+    patient: HttpClient,
+    credentials: Arc<OnceLock<AwsCredentialProvider>>,
+    has_answered: AtomicBool,
+    first_failure: OnceLock<Instant>,
+}
+
+type Answer<'a> = Pin<Box<dyn Future<Output = Result<HttpResponse, HttpError>> + Send + 'a>>;
+
+impl HttpService for S3Middleware {
+    fn call<'a, 'b>(&'a self, request: HttpRequest) -> Answer<'b>
+    where
+        'a: 'b,
+        Self: 'b,
+    {
+        Box::pin(self.answer(request))
+    }
+}
+
+fn refused(why: &'static str) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, io::Error::other(why))
+}
+
+impl S3Middleware {
+    async fn answer(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let uri = request.uri().to_string();
+        if let Some(uri) = uri_of_key(&uri) {
+            self.send_to(&mut request, &uri).await?;
+        }
+        let method = request.method().as_str();
+        let (_, query) = uri.split_once('?').unwrap_or_default();
+        let lists = method == "GET" && query.contains("list-type=2");
+        let completes = method == "POST" && query.contains("uploadId=");
+        let client = if completes { &self.patient } else { &self.quick };
+        let mut response =
+            client.execute(request).await.map_err(|error| self.first_contact(error))?;
+        self.has_answered.store(true, Relaxed);
+        if response.status() == StatusCode::NOT_IMPLEMENTED {
+            // `object_store` retries every 5xx status, but this one is permanent.
+            *response.status_mut() = StatusCode::BAD_REQUEST;
+        }
+        if !lists || !response.status().is_success() {
+            return Ok(response);
+        }
+        let (head, body) = response.into_parts();
+        let list = String::from_utf8_lossy(&body.bytes().await?).into_owned();
+        Ok(HttpResponse::from_parts(head, escape_listing(&list).into()))
+    }
+
+    /// Makes `error` non-retryable if the service has never responded and `FIRST_CONTACT` has
+    /// elapsed.
+    fn first_contact(&self, error: HttpError) -> HttpError {
+        let since = self.first_failure.get_or_init(Instant::now);
+        if self.has_answered.load(Relaxed) || since.elapsed() < FIRST_CONTACT {
+            return error;
+        }
+        HttpError::new(HttpErrorKind::Unknown, error)
+    }
+
+    /// Rewrites a request's URI, and re-signs the request if it was signed.
+    async fn send_to(&self, request: &mut HttpRequest, uri: &str) -> Result<(), HttpError> {
+        let path = uri.split('?').next().unwrap_or_default();
+        if path.split('/').any(|part| part == "." || part == "..") {
+            return Err(refused("keys with `.` or `..` segments cannot be requested over HTTP"));
+        }
+        let failed = |error| HttpError::new(HttpErrorKind::Unknown, error);
+        *request.uri_mut() = uri.parse().map_err(|_| refused("invalid URI for key"))?;
+        let Some(signature) = request.headers_mut().remove("authorization") else { return Ok(()) };
+        // AWS4-HMAC-SHA256 Credential=KEY/DATE/REGION/s3/aws4_request, ...
+        let signature = signature.to_str().unwrap_or_default().to_owned();
+        let region = signature.split('/').nth(2).unwrap_or_default();
+        let digest = request.headers().get("x-amz-content-sha256").and_then(|text| {
+            let text = text.to_str().ok()?;
+            let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+            (0..text.len()).step_by(2).map(byte).collect::<Option<Vec<u8>>>()
+        });
+        let Some(credentials) = self.credentials.get() else {
+            return Err(refused("credentials are not initialized"));
+        };
+        let credential = credentials.get_credential().await.map_err(failed)?;
+        AwsAuthorizer::new(&credential, "s3", region)
+            .with_sign_payload(digest.is_some())
+            .try_authorize(request, digest.as_deref())
+            .map_err(failed)
+    }
+}
+
+/// Returns the URI with its key unescaped, or `None` if it contains no escape sequences.
+fn uri_of_key(uri: &str) -> Option<String> {
+    let mark: String = ESCAPE.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let mut parts = uri.split(&mark);
+    let mut found = parts.next()?.to_owned();
+    let mut is_other = false;
+    for part in parts {
+        is_other = true;
+        let (code, rest) = match part.strip_prefix('%') {
+            Some(hex) => {
+                let (hex, rest) = hex.split_at_checked(2)?;
+                (char::from(u8::from_str_radix(hex, 16).ok()?), rest)
+            }
+            None => (part.chars().next()?, part.get(1..)?),
+        };
+        let bytes = decode_escape(code).map(String::from).unwrap_or_default();
+        found.extend(bytes.bytes().map(|byte| format!("%{byte:02X}")));
+        found.push_str(rest);
+    }
+    is_other.then_some(found)
+}
+
+/// Escapes the keys in a listing response, so that `object_store` accepts them.
+fn escape_listing(list: &str) -> String {
+    let mut spelled = String::with_capacity(list.len());
+    let mut rest = list;
+    while let Some((before, after)) = rest.split_once("<Key>") {
+        let (key, after) = after.split_once("</Key>").unwrap_or((after, ""));
+        spelled.push_str(before);
+        spelled.push_str("<Key>");
+        spelled.push_str(&escape_key(&with_controls(key)));
+        spelled.push_str("</Key>");
+        rest = after;
+    }
+    spelled.push_str(rest);
+    spelled
+}
+
+/// Decodes the XML character references that stand for control characters.
+fn with_controls(text: &str) -> String {
+    let mut parts = text.split("&#");
+    let mut found = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let number = part.split_once(';').and_then(|(number, rest)| {
+            let number = match number.strip_prefix(['x', 'X']) {
+                Some(hex) => u8::from_str_radix(hex, 16),
+                None => number.parse(),
+            };
+            Some((char::from(number.ok()?), rest)).filter(|(char, _)| char.is_ascii_control())
+        });
+        match number {
+            Some((control, rest)) => {
+                found.push(control);
+                found.push_str(rest);
+            }
+            None => {
+                found.push_str("&#");
+                found.push_str(part);
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn listed_keys_come_back_as_they_are_in_requests() {
+        let list = "<A><Key>a//b&amp;c</Key><Key>x&#xA;&#38;</Key><Key>d/</Key></A>";
+        let spelled = escape_listing(list);
+        let keys: Vec<&str> =
+            spelled.split("<Key>").skip(1).filter_map(|key| key.split("</Key>").next()).collect();
+        assert_eq!(keys.len(), 3);
+        for (key, expect) in keys.iter().zip(["a//b&amp;c", "x%0A&#38;", "d/"]) {
+            let encoded: String = key
+                .chars()
+                .map(|char| match char {
+                    ESCAPE => "%EF%A3%BE".to_owned(),
+                    '!' => "%21".to_owned(),
+                    char => char.to_string(),
+                })
+                .collect();
+            assert_eq!(uri_of_key(&encoded).expect("it was spelled"), expect);
+        }
+        assert_eq!(uri_of_key("http://host/bucket/a?prefix=b"), None);
+    }
+}

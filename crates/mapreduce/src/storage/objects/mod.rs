@@ -1,0 +1,469 @@
+//! Object store access by URL: `file:///PATH`, `s3://BUCKET/KEY` (with the `s3` feature), and the
+//! process-local `memory:///KEY`.
+//!
+//! Keys are literal, without percent-encoding. All calls block, so they must not run on threads
+//! that serve sockets.
+
+mod keys;
+mod local;
+#[cfg(feature = "s3")]
+mod middleware;
+#[cfg(feature = "s3")]
+mod profile;
+#[cfg(feature = "s3")]
+mod s3;
+
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::{Path as FilePath, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+
+use bytes::Bytes;
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt};
+use tokio::runtime::{Builder, Runtime};
+use tokio_stream::StreamExt;
+
+/// The fetch size for sequential reads.
+pub(crate) const CHUNK_BYTES: u64 = 4 << 20;
+/// The minimum part size of a multipart upload.
+const PART_BYTES: u64 = 8 << 20;
+/// S3's limit on the number of parts in an upload.
+const PARTS_MAX: u64 = 10_000;
+
+/// Returns the part size for an upload of `bytes` bytes.
+fn part_bytes(bytes: u64) -> u64 {
+    bytes.div_ceil(PARTS_MAX).max(PART_BYTES)
+}
+
+/// Returns whether `name` is a URL rather than a path, that is, starts with a scheme and `://`.
+pub fn is_url(name: &[u8]) -> bool {
+    let scheme = name.iter().take_while(|byte| byte.is_ascii_alphanumeric()).count();
+    scheme > 1 && name.get(scheme..).is_some_and(|rest| rest.starts_with(b"://"))
+}
+
+/// Returns the shared runtime for store calls.
+pub(crate) fn runtime() -> io::Result<&'static Runtime> {
+    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
+    if let Some(runtime) = RUNTIME.get() {
+        return Ok(runtime);
+    }
+    let made = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    Ok(RUNTIME.get_or_init(|| made))
+}
+
+fn block_on<T>(call: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
+    runtime()?.block_on(call).map_err(to_io_error)
+}
+
+/// Converts an `object_store` error to an I/O error.
+fn to_io_error(error: object_store::Error) -> io::Error {
+    use object_store::Error;
+    let kind = match &error {
+        Error::NotFound { .. } => io::ErrorKind::NotFound,
+        Error::PermissionDenied { .. } | Error::Unauthenticated { .. } => {
+            io::ErrorKind::PermissionDenied
+        }
+        _ => io::ErrorKind::Other,
+    };
+    io::Error::new(kind, error)
+}
+
+type Store = Arc<dyn ObjectStore>;
+
+/// Returns the client for the store at `root`, such as `s3://BUCKET`. Clients are cached.
+fn store(root: &str) -> io::Result<Store> {
+    static STORES: Mutex<BTreeMap<String, Store>> = Mutex::new(BTreeMap::new());
+    let mut stores = STORES.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(store) = stores.get(root) {
+        return Ok(Arc::clone(store));
+    }
+    let made: Store = match root {
+        "memory://" => Arc::new(InMemory::new()),
+        other => match other.split_once("://") {
+            #[cfg(feature = "s3")]
+            Some(("s3" | "s3a" | "s3n", bucket)) => s3::open(bucket)?,
+            _ => {
+                let known = if cfg!(feature = "s3") { " and s3://BUCKET" } else { "" };
+                let why = format!("there is no access to {other}, only to file:///PATH{known}");
+                return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+            }
+        },
+    };
+    stores.insert(root.to_owned(), Arc::clone(&made));
+    Ok(made)
+}
+
+/// A location in an object store: an object or a prefix.
+#[derive(Clone)]
+pub struct Place(Backend);
+
+#[derive(Clone)]
+enum Backend {
+    /// A `file://` path.
+    Folder(PathBuf),
+    Store {
+        root: String,
+        store: Store,
+        path: Path,
+    },
+}
+
+impl Place {
+    /// Parses a URL, ignoring leading and trailing slashes in the key.
+    ///
+    /// # Errors
+    /// Fails if the store is unsupported or the key is invalid.
+    pub fn of(url: &[u8]) -> io::Result<Self> {
+        Self::with(url, |key| key.trim_matches('/'))
+    }
+
+    /// Parses a URL with its key taken verbatim, as returned by a listing.
+    pub(crate) fn exactly(url: &[u8]) -> io::Result<Self> {
+        Self::with(url, |key| key)
+    }
+
+    fn with(url: &[u8], key_of: impl FnOnce(&str) -> &str) -> io::Result<Self> {
+        if let Some(path) = local::path_of(url) {
+            return path.map(Backend::Folder).map(Self);
+        }
+        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+        let text = std::str::from_utf8(url).map_err(|_| invalid("URL is not UTF-8".into()))?;
+        let (scheme, rest) = text.split_once("://").ok_or_else(|| invalid("invalid URL".into()))?;
+        let (host, key) = rest.split_once('/').unwrap_or((rest, ""));
+        let root = format!("{scheme}://{host}");
+        let path = Path::parse(keys::escape_key(key_of(key)))
+            .map_err(|error| invalid(error.to_string()))?;
+        Ok(Self(Backend::Store { store: store(&root)?, root, path }))
+    }
+
+    /// Returns the local path of a `file://` location.
+    pub(crate) fn file(&self) -> Option<&FilePath> {
+        match &self.0 {
+            Backend::Folder(path) => Some(path),
+            Backend::Store { .. } => None,
+        }
+    }
+
+    /// Returns the location `name` under this one.
+    pub(crate) fn child(&self, name: &str) -> Self {
+        Self(match &self.0 {
+            Backend::Folder(path) => Backend::Folder(path.join(name)),
+            Backend::Store { root, store, path } => Backend::Store {
+                root: root.clone(),
+                store: Arc::clone(store),
+                path: path.clone().join(name),
+            },
+        })
+    }
+
+    /// Returns the object's length and ETag, or `None` if it does not exist.
+    pub(crate) fn stat(&self) -> io::Result<Option<(u64, Option<String>)>> {
+        let Backend::Store { store, path, .. } = &self.0 else {
+            return Ok(self.length()?.map(|length| (length, None)));
+        };
+        match block_on(store.head(path)) {
+            Ok(found) => Ok(Some((found.size, found.e_tag))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the object's length, or `None` if it does not exist.
+    pub(crate) fn length(&self) -> io::Result<Option<u64>> {
+        match &self.0 {
+            Backend::Folder(path) => local::length(path),
+            Backend::Store { .. } => Ok(self.stat()?.map(|(length, _)| length)),
+        }
+    }
+
+    /// Lists the URLs and lengths of all objects under this prefix, in byte order. Skips empty
+    /// directory markers.
+    pub(crate) fn list(&self) -> io::Result<Vec<(Vec<u8>, u64)>> {
+        let mut objects = Vec::new();
+        match &self.0 {
+            Backend::Folder(path) => local::list(path, &mut objects)?,
+            Backend::Store { root, store, path } => {
+                let prefix = (!path.as_ref().is_empty()).then_some(path);
+                block_on(async {
+                    let mut found = store.list(prefix);
+                    while let Some(found) = found.next().await.transpose()? {
+                        let key = keys::read(found.location.as_ref());
+                        let is_folder = key.ends_with('/') || key.ends_with("_$folder$");
+                        if found.size > 0 || !is_folder {
+                            objects.push((format!("{root}/{key}").into_bytes(), found.size));
+                        }
+                    }
+                    Ok(())
+                })?;
+            }
+        }
+        objects.sort();
+        Ok(objects)
+    }
+
+    /// Uploads a file to this object, which stays invisible until [`Upload::finish`].
+    pub(crate) fn upload(&self, file: &FilePath) -> io::Result<Upload> {
+        let (store, path) = match &self.0 {
+            Backend::Folder(path) => return local::Upload::new(file, path).map(Upload::File),
+            Backend::Store { store, path, .. } => (store, path),
+        };
+        let mut source = std::fs::File::open(file)?;
+        let bytes = source.metadata()?.len();
+        let begun = block_on(store.put_multipart(path))?;
+        let mut upload = PendingMultipart { upload: Some(begun), place: self.clone(), bytes };
+        loop {
+            let mut part = Vec::new();
+            (&mut source).take(part_bytes(bytes)).read_to_end(&mut part)?;
+            if part.is_empty() {
+                return Ok(Upload::Parts(upload));
+            }
+            if let Some(upload) = &mut upload.upload {
+                block_on(upload.put_part(Bytes::from(part).into()))?;
+            }
+        }
+    }
+
+    /// Deletes the object. Succeeds if it does not exist.
+    pub(crate) fn remove(&self) -> io::Result<()> {
+        let removed = match &self.0 {
+            Backend::Folder(path) => std::fs::remove_file(path),
+            Backend::Store { store, path, .. } => block_on(store.delete(path)),
+        };
+        match removed {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes the uploads left by killed processes, where the backend can find them. No upload may
+    /// be in progress.
+    pub(crate) fn remove_stale_uploads(&self) {
+        if let Backend::Folder(path) = &self.0 {
+            local::remove_stale_uploads(path);
+        }
+    }
+
+    /// Reads the whole object.
+    ///
+    /// # Errors
+    /// Fails if the object does not exist or cannot be read.
+    pub fn read(&self) -> io::Result<Bytes> {
+        match &self.0 {
+            Backend::Folder(path) => std::fs::read(path).map(Bytes::from),
+            Backend::Store { store, path, .. } => {
+                block_on(async { store.get(path).await?.bytes().await })
+            }
+        }
+    }
+
+    /// Creates or overwrites the object.
+    ///
+    /// # Errors
+    /// Fails if the object cannot be written.
+    pub fn write(&self, bytes: impl Into<Bytes>) -> io::Result<()> {
+        let bytes = bytes.into();
+        match &self.0 {
+            Backend::Folder(path) => {
+                if let Some(folder) = path.parent() {
+                    std::fs::create_dir_all(folder)?;
+                }
+                std::fs::write(path, bytes)
+            }
+            Backend::Store { store, path, .. } => block_on(store.put(path, bytes.into())).map(drop),
+        }
+    }
+}
+
+/// An unfinished, invisible upload. Dropping it aborts the upload.
+pub(crate) enum Upload {
+    File(local::Upload),
+    Parts(PendingMultipart),
+}
+
+/// A multipart upload whose parts are all uploaded.
+pub(crate) struct PendingMultipart {
+    upload: Option<Box<dyn MultipartUpload>>,
+    place: Place,
+    bytes: u64,
+}
+
+impl Upload {
+    /// Completes the upload atomically and durably.
+    pub(crate) fn finish(self) -> io::Result<()> {
+        match self {
+            Self::File(upload) => upload.finish(),
+            Self::Parts(upload) => upload.finish(),
+        }
+    }
+}
+
+impl PendingMultipart {
+    fn finish(mut self) -> io::Result<()> {
+        let Some(upload) = &mut self.upload else { return Ok(()) };
+        if let Err(error) = block_on(upload.complete()) {
+            // If the completion succeeded but its response was lost, the retry fails with an
+            // unknown upload. Check whether the object exists.
+            if self.place.length().ok().flatten() != Some(self.bytes) {
+                return Err(error);
+            }
+        }
+        self.upload = None;
+        Ok(())
+    }
+}
+
+impl Drop for PendingMultipart {
+    fn drop(&mut self) {
+        if let (Some(mut upload), Ok(runtime)) = (self.upload.take(), runtime()) {
+            // Best effort: leftover parts are invisible, and lifecycle rules can remove them.
+            runtime.spawn(async move {
+                let _ = upload.abort().await;
+            });
+        }
+    }
+}
+
+/// A random-access object reader, which caches the last fetched chunk.
+pub(crate) struct ObjectReader {
+    place: Place,
+    bytes: u64,
+    chunk_bytes: u64,
+    chunk: Mutex<(u64, Bytes)>,
+}
+
+impl ObjectReader {
+    /// Creates a reader for an object of length `bytes`, which fetches `chunk_bytes` at a time.
+    pub(crate) fn new(place: Place, bytes: u64, chunk_bytes: u64) -> Self {
+        Self { place, bytes, chunk_bytes: chunk_bytes.max(1), chunk: Mutex::default() }
+    }
+
+    /// Reads at `offset`. Returns 0 at EOF.
+    pub(crate) fn read_at(&self, room: &mut [u8], offset: u64) -> io::Result<usize> {
+        if offset >= self.bytes {
+            return Ok(0);
+        }
+        let mut chunk = self.chunk.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_there =
+            |(start, bytes): &(u64, Bytes)| (*start..*start + bytes.len() as u64).contains(&offset);
+        if !is_there(&chunk) {
+            let end = self.bytes.min(offset.saturating_add(self.chunk_bytes));
+            let Backend::Store { store, path, .. } = &self.place.0 else {
+                return Err(io::Error::other("a local file cannot be read as an object"));
+            };
+            *chunk = (offset, block_on(store.get_range(path, offset..end))?);
+        }
+        let (start, bytes) = &*chunk;
+        let from = usize::try_from(offset - start).unwrap_or(usize::MAX);
+        let found = bytes.get(from..).unwrap_or_default();
+        let length = found.len().min(room.len());
+        if length == 0 && !room.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if let (Some(room), Some(found)) = (room.get_mut(..length), found.get(..length)) {
+            room.copy_from_slice(found);
+        }
+        Ok(length)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::input::InputSource;
+
+    #[test]
+    fn a_large_upload_has_no_more_parts_than_a_store_takes() {
+        for bytes in [0, 1, PART_BYTES * PARTS_MAX, PART_BYTES * PARTS_MAX + 1, 5 << 40] {
+            let part = part_bytes(bytes);
+            assert!(part >= PART_BYTES && bytes.div_ceil(part) <= PARTS_MAX, "{bytes}");
+        }
+    }
+
+    #[test]
+    fn every_name_of_a_file_is_a_key() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let names = ["part#1", "50%", "a b", "what?", "x[1]", "per%20cent", "\u{e4}"];
+        let root = format!("file://{}", folder.path().display());
+        for name in names {
+            std::fs::write(folder.path().join(name), name).expect("written");
+        }
+        std::fs::write(folder.path().join(".mr-upload-1"), "left").expect("written");
+        let place = Place::of(root.as_bytes()).expect("a place");
+        let listed = place.list().expect("listed");
+        assert_eq!(listed.len(), names.len());
+        for (url, length) in listed {
+            let object = Place::exactly(&url).expect("a place").read().expect("read");
+            assert!(url.ends_with(&object) && length == object.len() as u64);
+        }
+        place.remove_stale_uploads();
+        assert!(!folder.path().join(".mr-upload-1").exists());
+        for (url, is_one) in [("file://localhost/a", true), ("file://a", false), ("file://", false)]
+        {
+            assert_eq!(Place::of(url.as_bytes()).is_ok(), is_one, "{url}");
+        }
+    }
+
+    #[test]
+    fn keys_of_any_kind_are_listed_and_read_and_folders_are_none() {
+        let root = "memory:///odd";
+        for key in ["a//b", "/x", "c/", "./d", "e\n"] {
+            let url = format!("{root}/{key}");
+            Place::exactly(url.as_bytes()).expect("a place").write(key).expect("written");
+        }
+        for folder in ["f/", "g_$folder$"] {
+            let url = format!("{root}/{folder}");
+            Place::exactly(url.as_bytes()).expect("a place").write("").expect("written");
+        }
+        let listed = Place::of(root.as_bytes()).expect("a place").list().expect("listed");
+        assert_eq!(listed.len(), 5, "{listed:?}");
+        for (url, _) in listed {
+            let object = Place::exactly(&url).expect("a place").read().expect("read");
+            assert!(url.ends_with(&object));
+        }
+    }
+
+    #[test]
+    fn an_upload_is_to_be_seen_when_it_is_finished_and_objects_are_read_in_ranges() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let root = format!("file://{}", folder.path().display());
+        for root in [root.as_str(), "memory:///objects/test"] {
+            let place = Place::of(format!("{root}/out/").as_bytes()).expect("a place");
+            assert_eq!(place.list().expect("listed"), []);
+            let file = folder.path().join("bytes");
+            let bytes: Vec<u8> =
+                (0..PART_BYTES as usize * 2 + 5).map(|at| (at % 251) as u8).collect();
+            std::fs::write(&file, &bytes).expect("written");
+            let object = place.child("a b");
+            drop(object.upload(&file).expect("uploaded"));
+            assert_eq!(object.length().expect("looked"), None, "it was given up");
+            let upload = object.upload(&file).expect("uploaded");
+            assert_eq!(object.length().expect("looked"), None, "it is not finished");
+            upload.finish().expect("finished");
+            let length = bytes.len() as u64;
+            assert_eq!(object.length().expect("looked"), Some(length));
+            let url = format!("{root}/out/a b").into_bytes();
+            assert_eq!(place.list().expect("listed"), [(url.clone(), length)]);
+            let (reader, found) = InputSource::open_for(&url, 1000).expect("opened");
+            assert_eq!(found, length);
+            let mut room = [0; 700];
+            for offset in [0_u64, 700, 1400, length - 1, 5, length] {
+                let read = reader.read_at(&mut room, offset).expect("read");
+                let expected = &bytes[offset as usize..][..read];
+                assert!(&room[..read] == expected && (read > 0 || offset == length), "{offset}");
+            }
+            object.remove().expect("removed");
+            object.remove().expect("it is gone");
+            assert_eq!(place.list().expect("listed"), []);
+        }
+    }
+
+    #[test]
+    fn what_is_no_place_is_refused() {
+        for bad in ["gs://bucket/key", "file://host/x", "file:///a//b/../c", "nothing"] {
+            assert!(Place::of(bad.as_bytes()).is_err(), "{bad}");
+        }
+        assert!(is_url(b"s3://bucket/key") && !is_url(b"s3:/bucket") && !is_url(b"a/b://c"));
+    }
+}

@@ -1,0 +1,82 @@
+//! Keep-alives for the views that a job reads.
+//!
+//! A node drops a view after a minute without use, but a map task may be re-executed long after the
+//! last read. The driver and every worker that knows the job therefore renew its views
+//! periodically.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use kontiki_client::{Error, Reason, ViewId};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::client;
+use crate::input_plan::MapTask;
+use crate::storage::objects::runtime;
+
+/// The renewal interval, which is a quarter of a view's idle timeout.
+const RENEW_INTERVAL: Duration = Duration::from_secs(15);
+
+/// A guard that renews a job's views until it is dropped.
+#[derive(Debug)]
+pub struct KeptViews {
+    views: BTreeSet<(String, u64)>,
+    keeping: Option<JoinHandle<()>>,
+    close: bool,
+}
+
+/// Starts renewing the views that `maps` read. With `close`, dropping the guard also closes them.
+/// Otherwise that is left to the process that opened them.
+pub fn keep(maps: &[MapTask], close: bool) -> KeptViews {
+    let parts = maps.iter().flat_map(|map| &map.parts);
+    let ranges = parts.filter_map(|part| part.keys.as_ref());
+    let views: BTreeSet<_> = ranges.map(|range| (range.address.clone(), range.view)).collect();
+    let is_any = !views.is_empty();
+    let keeping = runtime().ok().filter(|_| is_any).map(|on| on.spawn(renew_views(views.clone())));
+    KeptViews { views, keeping, close }
+}
+
+async fn renew_views(mut views: BTreeSet<(String, u64)>) {
+    while !views.is_empty() {
+        sleep(RENEW_INTERVAL).await;
+        let mut gone = Vec::new();
+        for of in &views {
+            let (address, view) = of;
+            let Ok(client) = client(std::slice::from_ref(address), false).await else { continue };
+            let kept = client.keep_view(ViewId(*view)).await;
+            // Stop renewing an expired view. The task that reads it will report the error.
+            if matches!(kept, Err(Error::NotApplied { reason: Reason::NotFound, .. })) {
+                gone.push(of.clone());
+            }
+        }
+        views.retain(|of| !gone.contains(of));
+    }
+}
+
+impl Drop for KeptViews {
+    fn drop(&mut self) {
+        if let Some(keeping) = &self.keeping {
+            keeping.abort();
+        }
+        let views = std::mem::take(&mut self.views);
+        if let (true, false, Ok(on)) = (self.close, views.is_empty(), runtime()) {
+            let closed = on.spawn(async move {
+                for (address, view) in views {
+                    // Best effort: the view would also expire by itself.
+                    if let Ok(client) = client(&[address], false).await {
+                        let _ = client.close_view(ViewId(view)).await;
+                    }
+                }
+            });
+            // The process may exit right after this, so wait briefly. A second is enough for a live
+            // node.
+            let (sender, done) = std::sync::mpsc::channel();
+            on.spawn(async move {
+                let _ = closed.await;
+                let _ = sender.send(());
+            });
+            let _ = done.recv_timeout(Duration::from_secs(1));
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Incremental parsing of a part into validated data rows.
+
+use super::json::{self, JsonField};
+use super::layout::{Cells, Layout, Shape};
+use super::location::{RowLocation, newlines};
+use super::quotes::Quotes;
+use super::rows::{Row, RowReader, TableRow, Values};
+use super::splits::FirstLines;
+use super::validation::Checks;
+use super::{Hints, NOT_UTF8};
+use crate::error::UserError;
+
+/// The row parser for one part of a file.
+pub(super) struct PartParser {
+    file: u32,
+    name: String,
+    /// The part's start offset.
+    start: u64,
+    /// The offset of the next expected bytes.
+    next: u64,
+    /// The number of lines before `next`.
+    lines: u64,
+    /// The first line of the incomplete row at the end of the input so far, if any.
+    begun: Option<u64>,
+    reader: RowReader,
+    quotes: Option<Quotes>,
+    checks: Checks,
+    /// The columns to extract from JSON objects.
+    columns: Vec<String>,
+}
+
+impl PartParser {
+    /// Creates a parser at the file offset `start`, which must be a row boundary.
+    pub(super) fn new(
+        file: u32,
+        name: &[u8],
+        start: u64,
+        layout: &Layout,
+        columns: &[String],
+        hints: &Hints,
+    ) -> PartParser {
+        let checks = Checks::of(hints);
+        let (separator, has_quotes) = match &layout.shape {
+            Shape::Cells(cells) => (cells.separator, !checks.has_no_quotes),
+            Shape::Json => (b',', false),
+        };
+        PartParser {
+            file,
+            name: String::from_utf8_lossy(name).into_owned(),
+            start,
+            next: start,
+            lines: 0,
+            begun: None,
+            reader: RowReader::new(separator, has_quotes),
+            quotes: has_quotes.then(|| Quotes::new(Some(separator))),
+            checks,
+            columns: columns.to_vec(),
+        }
+    }
+
+    /// Returns the file's number.
+    pub(super) fn file(&self) -> u32 {
+        self.file
+    }
+
+    /// Returns whether the bytes at `offset` in `file` continue this part.
+    pub(super) fn continues_at(&self, file: u32, offset: u64) -> bool {
+        (self.file, self.next) == (file, offset)
+    }
+
+    /// Parses more bytes, and passes each completed row to `take`.
+    pub(super) fn feed(
+        &mut self,
+        bytes: &[u8],
+        layout: &Layout,
+        lines: &FirstLines,
+        mut take: impl FnMut(TableRow<'_>) -> Result<(), UserError>,
+    ) -> Result<(), UserError> {
+        let above = layout.begin.saturating_sub(self.next);
+        let above = usize::try_from(above).unwrap_or(usize::MAX).min(bytes.len());
+        self.next += bytes.len() as u64;
+        let (above, bytes) = bytes.split_at_checked(above).unwrap_or_default();
+        self.lines += newlines(above);
+        let first = self.lines;
+        self.lines += newlines(bytes);
+        let Shape::Cells(cells) = &layout.shape else {
+            for (line, text) in (first..).zip(bytes.split(|byte| *byte == b'\n')) {
+                let place = self.place(lines, line, b"", 0);
+                object(text, &self.columns, &place, &mut take)?;
+            }
+            return Ok(());
+        };
+        self.check_quotes(lines, first, bytes)?;
+        let mut at = 0;
+        while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
+            let (read, row) = self.reader.read(rest);
+            let place = RowLocation {
+                lines,
+                file: self.file,
+                name: &self.name,
+                start: self.start,
+                line: self.begun.unwrap_or(first),
+                text: if self.begun.is_some() { b"" } else { bytes },
+                at,
+            };
+            match row {
+                Some(row) => {
+                    if self.checks.has_data(row, cells, &place)? {
+                        take(cells_of(row, cells, self.checks, &place))?;
+                    }
+                    self.begun = None;
+                }
+                None => self.begun = Some(place.line()),
+            }
+            at += read;
+        }
+        Ok(())
+    }
+
+    /// Passes the last row to `take` if it has no trailing newline.
+    pub(super) fn end(
+        mut self,
+        layout: &Layout,
+        lines: &FirstLines,
+        take: impl FnOnce(TableRow<'_>) -> Result<(), UserError>,
+    ) -> Result<(), UserError> {
+        let Shape::Cells(cells) = &layout.shape else { return Ok(()) };
+        let (_, row) = self.reader.read(b"");
+        let place = RowLocation {
+            lines,
+            file: self.file,
+            name: &self.name,
+            start: self.start,
+            line: self.begun.unwrap_or(self.lines),
+            text: b"",
+            at: 0,
+        };
+        if self.quotes.as_ref().is_some_and(Quotes::is_inside) {
+            return Err(place.error(
+                "a quote opens a cell and nothing closes it\nhint: say --no-quotes if quotes are text",
+            ));
+        }
+        match row {
+            Some(row) if self.checks.has_data(row, cells, &place)? => {
+                take(cells_of(row, cells, self.checks, &place))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the location of the row at `at` in `text`, which starts after `line` lines of the
+    /// part.
+    fn place<'a>(
+        &'a self,
+        lines: &'a FirstLines,
+        line: u64,
+        text: &'a [u8],
+        at: usize,
+    ) -> RowLocation<'a> {
+        let (file, name, start) = (self.file, self.name.as_str(), self.start);
+        RowLocation { lines, file, name, start, line, text, at }
+    }
+
+    fn check_quotes(
+        &mut self,
+        lines: &FirstLines,
+        first: u64,
+        bytes: &[u8],
+    ) -> Result<(), UserError> {
+        let Some(quotes) = &mut self.quotes else { return Ok(()) };
+        let before = quotes.seen();
+        quotes.pass(bytes);
+        let Some(fault) = quotes.fault() else { return Ok(()) };
+        let at = usize::try_from(fault - before).unwrap_or(0);
+        Err(self.place(lines, first, bytes, at).error(
+            "a cell goes on behind its closing quote\nhint: a quote in a quoted cell is written twice; say \
+             --no-quotes if quotes are text",
+        ))
+    }
+}
+
+fn cells_of<'a>(
+    row: Row<'a>,
+    cells: &'a Cells,
+    checks: Checks,
+    place: &'a RowLocation<'a>,
+) -> TableRow<'a> {
+    TableRow { values: Values::Cells { row, places: &cells.places, checks }, place }
+}
+
+/// Parses a line as a JSON object and passes it to `take`. Skips a blank line.
+fn object(
+    line: &[u8],
+    columns: &[String],
+    place: &RowLocation<'_>,
+    take: &mut impl FnMut(TableRow<'_>) -> Result<(), UserError>,
+) -> Result<(), UserError> {
+    let line = line.trim_ascii();
+    if line.is_empty() {
+        return Ok(());
+    }
+    let mut found = vec![JsonField::default(); columns.len()];
+    if let Err(error) = json::read(line, columns, &mut found) {
+        if std::str::from_utf8(line).is_err() {
+            return Err(place.error(NOT_UTF8));
+        }
+        return Err(place.error(&format!("it is no JSON object: {error}")));
+    }
+    let texts: Vec<_> = found.iter().map(json::text).collect();
+    take(TableRow { values: Values::Object { line, texts: &texts }, place })
+}

@@ -1,0 +1,181 @@
+//! Alignment of input splits to row boundaries, in tables whose cells may contain line breaks.
+//!
+//! Whether a line break is inside a quoted cell depends on all the text before it, so planning
+//! scans the file once and tracks only its quotes.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use memchr::memchr_iter;
+use serde::{Deserialize, Serialize};
+
+use super::quotes::Quotes;
+use crate::input::InputSource;
+use crate::input_plan::{Codec, MapTask, Part};
+use crate::storage::objects::is_url;
+
+/// The read size.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// The first line number of each part, by file number and start offset. Unsplit files are omitted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirstLines(BTreeMap<u32, Vec<(u64, u64)>>);
+
+impl FirstLines {
+    /// Returns the 1-based number of the line that starts at `offset`, if known.
+    pub(super) fn line(&self, file: u32, offset: u64) -> Option<u64> {
+        if offset == 0 {
+            return Some(1);
+        }
+        let starts = self.0.get(&file)?;
+        starts.iter().find(|(start, _)| *start == offset).map(|(_, line)| *line)
+    }
+}
+
+/// The properties of a table's layout that affect its row boundaries.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Quoting {
+    /// The cell separator, if known.
+    pub(super) separator: Option<u8>,
+    /// The offset of the first row.
+    pub(super) begin: u64,
+}
+
+/// Moves split boundaries forward to the next row boundary, in the files for which `quoting`
+/// returns a value. This may leave a part empty. Objects are not split at all, since scanning would
+/// download them twice.
+///
+/// # Errors
+/// Fails if a file cannot be read.
+pub(super) fn align(
+    tasks: &mut [MapTask],
+    quoting: impl Fn(&Part) -> Option<Quoting>,
+) -> io::Result<FirstLines> {
+    let mut files: BTreeMap<u32, Vec<&mut Part>> = BTreeMap::new();
+    let parts = tasks.iter_mut().flat_map(|task| &mut task.parts);
+    for part in parts.filter(|part| part.codec == Codec::Plain && part.keys.is_none()) {
+        files.entry(part.file).or_default().push(part);
+    }
+    let mut lines = FirstLines::default();
+    for (file, mut parts) in files {
+        let [first, _, ..] = parts.as_slice() else { continue };
+        let Some(quoting) = quoting(first) else { continue };
+        let length = first.file_bytes;
+        let planned: Vec<u64> = parts.iter().skip(1).map(|part| part.start).collect();
+        let starts = if is_url(&first.name) {
+            vec![(length, 0); planned.len()]
+        } else {
+            row_starts(&first.name, length, quoting, &planned)?
+        };
+        let ends = starts.iter().map(|(start, _)| *start).chain([length]);
+        let begins = [0].into_iter().chain(starts.iter().map(|(start, _)| *start));
+        for (part, (start, end)) in parts.iter_mut().zip(begins.zip(ends)) {
+            (part.start, part.end) = (start, end);
+        }
+        lines.0.insert(file, starts);
+    }
+    Ok(lines)
+}
+
+/// Aligns the splits of `.csv`, `.tsv` and `.tab` files to row boundaries for line-oriented jobs,
+/// so that commands receive whole rows even if cells contain line breaks.
+///
+/// # Errors
+/// Fails if a file cannot be read.
+pub fn keep_rows(tasks: &mut [MapTask]) -> io::Result<()> {
+    const ENDINGS: [&[u8]; 3] = [b".csv", b".tsv", b".tab"];
+    let is_table = |part: &Part| {
+        let name = part.name.to_ascii_lowercase();
+        ENDINGS.iter().any(|ending| name.ends_with(ending))
+    };
+    let quoting = Quoting { separator: None, begin: 0 };
+    align(tasks, |part| is_table(part).then_some(quoting)).map(|_| ())
+}
+
+/// Returns the offset and line number of the first row at or after each planned offset.
+fn row_starts(
+    name: &[u8],
+    length: u64,
+    quoting: Quoting,
+    planned: &[u64],
+) -> io::Result<Vec<(u64, u64)>> {
+    let (file, _) = InputSource::open(name)?;
+    let mut quotes = Quotes::new(quoting.separator);
+    let mut room = vec![0; CHUNK_BYTES];
+    let (mut at, mut line) = (0_u64, 1_u64);
+    let mut starts = Vec::with_capacity(planned.len());
+    let mut wanted = planned.iter().copied().peekable();
+    while at < length
+        && let Some(next) = wanted.peek().copied()
+    {
+        // Stop one byte early, so that a row starting exactly at the planned offset is found.
+        let next = next.max(quoting.begin + 1) - 1;
+        let limit = if at < quoting.begin {
+            quoting.begin
+        } else if at < next {
+            next
+        } else {
+            length
+        };
+        let most = usize::try_from(limit - at).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
+        let read = file.read_at(room.get_mut(..most).unwrap_or_default(), at)?;
+        let bytes = room.get(..read).unwrap_or_default();
+        if read == 0 {
+            break;
+        }
+        let mut passed = read;
+        let mut is_start = false;
+        if at < quoting.begin {
+            // Title lines above the table may have unbalanced quotes, so ignore them.
+        } else if at < next {
+            // A byte-order mark is not part of the first cell.
+            let mark = at == 0 && bytes.starts_with(b"\xef\xbb\xbf");
+            quotes.pass(bytes.get(if mark { 3 } else { 0 }..).unwrap_or_default());
+        } else if let Some(end) = quotes.pass_row(bytes) {
+            (passed, is_start) = (end, true);
+        }
+        line += memchr_iter(b'\n', bytes.get(..passed).unwrap_or_default()).count() as u64;
+        at += passed as u64;
+        while is_start && wanted.next_if(|next| *next <= at).is_some() {
+            starts.push((at, line));
+        }
+    }
+    starts.resize(planned.len(), (length, line));
+    Ok(starts)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::input::{list, plan};
+
+    #[test]
+    fn parts_begin_where_rows_do() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.csv");
+        let rows: Vec<String> =
+            (0..200).map(|n| format!("{n},\"first\n{n},\"\"second\"\"\n\",7\n")).collect();
+        let text = format!("a \"title\nn,text,seven\n{}", rows.concat());
+        std::fs::write(&path, &text).unwrap();
+        let begin = text.find("0,").unwrap() as u64;
+        for split_bytes in [1, 7, 30, 100, 1000, 10_000] {
+            let files = list(&[path.to_str().unwrap()]).unwrap();
+            let mut tasks = plan(&files, split_bytes);
+            let quoting = Quoting { separator: Some(b','), begin };
+            let lines = align(&mut tasks, |_| Some(quoting)).unwrap();
+            let mut parts: Vec<&Part> = tasks.iter().flat_map(|task| &task.parts).collect();
+            parts.sort_by_key(|part| (part.start, part.end));
+            let mut end = 0;
+            for part in parts {
+                assert_eq!(part.start, end);
+                end = part.end;
+                let before = &text[..part.start as usize];
+                let is_row = rows.iter().any(|row| text[before.len()..].starts_with(row.as_str()));
+                assert!(is_row || part.start == 0 || end == text.len() as u64, "{part:?}");
+                let line = before.matches('\n').count() as u64 + 1;
+                assert_eq!(lines.line(0, part.start), Some(line));
+            }
+            assert_eq!(end, text.len() as u64);
+        }
+    }
+}

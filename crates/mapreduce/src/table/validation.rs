@@ -1,0 +1,139 @@
+//! Row validation. Blank rows and repeated headers are skipped, and totals rows and rows of the
+//! wrong width are rejected.
+
+use super::layout::Cells;
+use super::location::RowLocation;
+use super::number::{Cell, read};
+use super::rows::Row;
+use super::{Hints, trimmed};
+use crate::error::UserError;
+
+/// The row validation options.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Checks {
+    pub(super) has_no_quotes: bool,
+    fills_rows: bool,
+    keeps_totals: bool,
+}
+
+/// Labels that mark a totals row in its first cell, in lowercase and without a colon.
+const TOTALS: [&str; 14] = [
+    "total",
+    "totals",
+    "grand total",
+    "subtotal",
+    "sub total",
+    "sum",
+    "summe",
+    "gesamt",
+    "gesamtsumme",
+    "somme",
+    "suma",
+    "totale",
+    "итого",
+    "合計",
+];
+
+impl Checks {
+    pub(super) fn of(hints: &Hints) -> Checks {
+        let Hints { has_no_quotes, fills_rows, keeps_totals, .. } = *hints;
+        Checks { has_no_quotes, fills_rows, keeps_totals }
+    }
+
+    /// Returns whether the row contains data.
+    ///
+    /// # Errors
+    /// Fails if the row is malformed or looks like a totals row.
+    #[inline]
+    pub(super) fn has_data(
+        self,
+        row: Row<'_>,
+        cells: &Cells,
+        place: &RowLocation<'_>,
+    ) -> Result<bool, UserError> {
+        let first = trimmed(row.cell(0));
+        if first.is_empty() && row.iter().all(|cell| trimmed(cell).is_empty()) {
+            return Ok(false);
+        }
+        if row.len() != cells.width {
+            self.check_width(row, cells, place)?;
+        }
+        if is_header(row, cells) {
+            return Ok(false);
+        }
+        if !self.keeps_totals && is_totals(row, first, cells.width) {
+            return Err(place.error(
+                "this looks like a row of totals, which would count twice\nhint: remove it, or say \
+                 --keep-totals if it is a row like others",
+            ));
+        }
+        Ok(true)
+    }
+
+    fn check_width(
+        self,
+        row: Row<'_>,
+        cells: &Cells,
+        place: &RowLocation<'_>,
+    ) -> Result<(), UserError> {
+        let (count, width) = (row.len(), cells.width);
+        if count > width && row.iter().skip(width).any(|cell| !trimmed(cell).is_empty()) {
+            return Err(place.error(&format!(
+                "it has {count} cells, and the table {width} columns\nhint: a cell with a separator in it \
+                 must be in quotes"
+            )));
+        }
+        if count < width && !self.fills_rows {
+            return Err(place.error(&format!(
+                "it has {count} cells, and the table {width} columns\nhint: say --fill-rows if the \
+                 missing ones are empty"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Trims whitespace from a cell, and unquotes it if whitespace preceded its opening quote.
+    pub(super) fn clean<'r>(
+        self,
+        cell: &'r [u8],
+        place: &RowLocation<'_>,
+    ) -> Result<&'r [u8], UserError> {
+        let text = trimmed(cell);
+        if text.len() == cell.len() || self.has_no_quotes || !text.starts_with(b"\"") {
+            return Ok(text);
+        }
+        // The CSV parser treats a quote after whitespace as a literal character.
+        let inner = text.get(1..text.len().max(2) - 1).unwrap_or_default();
+        if text.len() > 1 && text.ends_with(b"\"") && !inner.contains(&b'"') {
+            return Ok(trimmed(inner));
+        }
+        Err(place.error(
+            "a blank is before a quote\nhint: remove blanks between separators and quotes, or say \
+             --no-quotes if quotes are text",
+        ))
+    }
+}
+
+/// Returns whether the row repeats the header, as in concatenated files.
+#[inline]
+fn is_header(row: Row<'_>, cells: &Cells) -> bool {
+    let is_name = |(place, name): (&usize, &String)| trimmed(row.cell(*place)) == name.as_bytes();
+    let mut columns = cells.places.iter().zip(&cells.names);
+    columns.next().is_some_and(is_name) && columns.all(is_name)
+}
+
+/// Returns whether a row looks like a totals row: its first cell is a totals label, or it is empty
+/// except for one number.
+fn is_totals(row: Row<'_>, first: &[u8], width: usize) -> bool {
+    if first.is_empty() {
+        let mut filled = row.iter().map(trimmed).filter(|cell| !cell.is_empty());
+        let number = filled.next().is_some_and(|cell| matches!(read(cell), Cell::Number(_)));
+        return width > 2 && number && filled.next().is_none();
+    }
+    let starts = matches!(first.first(), Some(b't' | b'T' | b's' | b'S' | b'g' | b'G' | 0x80..));
+    if !starts || first.len() > 24 {
+        return false;
+    }
+    let said = String::from_utf8_lossy(first).to_lowercase();
+    TOTALS.contains(&said.trim_end_matches(':').trim_end())
+}

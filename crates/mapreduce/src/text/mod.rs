@@ -1,0 +1,4 @@
+//! Text utilities: the word tokenizer and synthetic input.
+
+pub mod generate;
+pub mod tokenizer;
