@@ -20,6 +20,8 @@ pub use crate::MigratorOutput as MoverOutput;
 pub use crate::RoutingTable as Atlas;
 #[deprecated(note = "renamed to `Speculation`")]
 pub use crate::Speculation as Rehearsal;
+#[deprecated(note = "implement the traits in `host`")]
+pub use kontiki_session::compat::Host;
 
 #[deprecated(note = "renamed to `ownership`")]
 pub mod steward {

@@ -31,9 +31,12 @@ pub use self::core::{Core, Opened};
 pub use effect::{Effect, Pace, ScriptTrace};
 pub use group::{GroupConfig, GroupStatus, Speculation, level_of};
 pub use kontiki_session::connection::{
-    ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, COMPATIBLE_WITH, Call, Connection, ConnectionLimits,
-    CrossSlot, Description, Host, KillFilter, Pause, Port, QueueBudget, Redirect, RedisMode,
-    Refused, SlowCall, StampedWrite, native_command, quoted, reply_bytes, reply_too_large,
+    COMPATIBLE_WITH, Connection, ConnectionLimits, Port, QueueBudget, StampedWrite, native_command,
+    quoted, reply_bytes, reply_too_large,
+};
+pub use kontiki_session::host::{
+    self, ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, CrossSlot, Description, KillFilter, Pause,
+    Redirect, RedisMode, Refused, SlowCall,
 };
 pub use kontiki_session::routing_table::{GroupPlace, Laggard, RoutingTable, Unserved};
 pub use kontiki_session::subscriptions::{Heard, Message, Subscriptions, Topic};

@@ -1,12 +1,12 @@
 //! Integration tests of several cores with state machines, which exchange frames in memory.
 
-mod arrive;
-mod bytes_of;
-mod key_events;
-mod news;
-mod publish;
-mod quiet;
-mod refused;
-mod retire;
+mod catch_up;
+mod configurations;
+mod drain;
+mod gossip;
+mod notifications;
+mod pubsub;
+mod quiescence;
+mod rejected_writes;
 mod routing;
 mod world;

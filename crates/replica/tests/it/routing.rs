@@ -14,7 +14,7 @@ use kontiki_replica::{Answer, Ask, Failure, Target};
 use kontiki_shard::{Call, Op, Reply as Decision, SlotSet, Told};
 use kontiki_types::{GroupId, NodeId, Slot};
 
-use crate::bytes_of::configuration;
+use crate::configurations::configuration;
 use crate::world::{World, client, get, session, set};
 
 /// Group 1 owns the first half of the slots, and group 2 the second. Node 6 has no replica.

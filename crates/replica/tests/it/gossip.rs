@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kontiki_types::{GroupId, NodeId};
 
-use crate::bytes_of::{configuration, epoch};
+use crate::configurations::{configuration, epoch};
 use crate::world::World;
 
 const GROUPS: [GroupId; 2] = [GroupId(1), GroupId(2)];

@@ -9,7 +9,7 @@
 //! over the nodes. Each leader decides from its local view, and [`Pace`] keeps two that disagree
 //! from passing a group back and forth.
 
-mod pace;
+mod backoff;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use kontiki_types::{GroupId, NodeId, ReplicaId};
 
 use crate::ownership::CONTROLLER;
 
-pub use pace::Pace;
+pub use backoff::Pace;
 
 /// Maximum number of controller replicas.
 pub const CONTROLLER_REPLICAS_MAX: usize = 5;

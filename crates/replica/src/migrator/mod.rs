@@ -21,7 +21,7 @@
 //! The module uses no I/O, clock or randomness. The caller sets the time, executes the requests and
 //! inspections, and reports their results.
 
-mod duties;
+mod polling;
 mod task;
 
 use core::time::Duration;
@@ -41,7 +41,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot, Term};
 
 use crate::ownership::{CONTROLLER, SourceRows, answered, ask, owned_slots_of, tell, told};
-use duties::Duties;
+use polling::Duties;
 use task::{Task, TaskId};
 
 /// Bytes of rows checksummed per chunk, as a multiple of the chunk size, so that checksumming
