@@ -7,9 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use kontiki_kv::command::Read;
 use kontiki_kv::{Expiring, KeyCounts, Limit, LookupCounts};
 use kontiki_net::LiveSecurity;
-use kontiki_replica::{
-    Answer, Ask, Caller, Failure, Host, QueueBudget, RedisMode, RoutingTable, Target,
-};
+use kontiki_replica::host::{ServerConfig, Topology};
+use kontiki_replica::{Answer, Ask, Caller, Failure, QueueBudget, RedisMode, RoutingTable, Target};
 use kontiki_storage::engine::EngineMeter;
 use kontiki_types::{ClientId, GroupId, Incarnation, Instant, NodeId};
 use tokio::sync::{Notify, oneshot};
@@ -199,7 +198,7 @@ impl Shared {
     /// Returns this node's live keys. In a sharded store, only groups that this node leads count,
     /// so the sum over all nodes is the store's total.
     pub(crate) fn keys(&self) -> KeyCounts {
-        let routing = self.atlas();
+        let routing = self.routing_table();
         let counts =
             |group: GroupId| !routing.is_sharded() || routing.leader(group) == Some(self.id);
         self.sum_keys(counts)
@@ -232,7 +231,7 @@ impl Shared {
     /// on the ordinary port before they request the slot map.
     pub(crate) fn is_cluster_enabled(&self) -> bool {
         match self.settings.redis_mode {
-            RedisMode::Auto => self.atlas().is_sharded(),
+            RedisMode::Auto => self.routing_table().is_sharded(),
             mode => mode == RedisMode::Cluster,
         }
     }
@@ -258,7 +257,7 @@ impl Shared {
         if gone == (0, 0) && before == lookups {
             return;
         }
-        let routing = self.atlas();
+        let routing = self.routing_table();
         let leads = routing.leader(group) == Some(self.id);
         if leads || !routing.is_sharded() {
             self.metrics.statistics.count_gone(gone);

@@ -11,7 +11,6 @@
 //!   without gaps: an item has one ticket, or one for each part of its command.
 
 mod blocking;
-mod host;
 pub(crate) mod pipeline;
 pub(crate) mod pubsub;
 pub(crate) mod redis;
@@ -25,25 +24,14 @@ use kontiki_kv::command::{
 };
 use kontiki_kv::table::{self, Entry, Flag};
 use kontiki_kv::{FormLimits, Reply};
+use kontiki_resp::Protocol;
 use kontiki_types::{ClientId, GroupId, Instant, Seq};
 
-pub use host::{Description, Host, KillFilter};
-pub use pipeline::accounting::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, SlowCall};
-pub use pipeline::pause::Pause;
-pub use pipeline::reply_size::{reply_bytes, reply_too_large};
-pub use pipeline::route::{CrossSlot, Redirect};
-pub use redis::acl::Refused;
-pub use redis::local::COMPATIBLE_WITH;
-pub use redis::mode::RedisMode;
-pub use redis::monitor::quoted;
-pub use txn::native::{StampedWrite, native_command};
-pub use txn::queue_budget::QueueBudget;
-
+use crate::host::{AsHost, Description, Host};
 use crate::subscriptions::Message;
-use crate::types::{Answer, Ask, Failure, Request, Target};
+use crate::types::{Answer, Ask, Request, Target};
 use blocking::Blocked;
 use pipeline::accounting::{Accounting, CommandRecord};
-use pipeline::encode::Protocol;
 use pipeline::logged_reads::LoggedReads;
 use pipeline::order::{InFlight, OrderScope, Sequence};
 use pipeline::pause::Paused;
@@ -52,16 +40,21 @@ use pipeline::route::ClusterState;
 use pipeline::scatter_gather::Parts;
 use pubsub::subscriber::{DeferredAction, Subscribed};
 use pubsub::tracking::Caching;
+use redis::acl::{AwaitingUsers, Login, UsersCommand};
 use redis::monitor::MonitorLine;
 use redis::slot_map::Map;
-pub use redis::slot_map::Port;
+use txn::multi::{Transaction, Watched};
 use txn::queue_budget::Reservation;
 use txn::script_retry::Script;
 use txn::snapshot_read::SnapshotRead;
 use txn::two_phase_commit::{CrossGroupTxn, TICKETS};
 
-use redis::acl::{AwaitingUsers, Login, UsersCommand};
-use txn::multi::{Transaction, Watched};
+pub use pipeline::reply_size::{reply_bytes, reply_too_large};
+pub use redis::local::COMPATIBLE_WITH;
+pub use redis::monitor::quoted;
+pub use redis::slot_map::Port;
+pub use txn::native::{StampedWrite, native_command};
+pub use txn::queue_budget::QueueBudget;
 
 /// Budget for the estimated replies of a connection's unanswered commands. It keeps few requests in
 /// flight for a client that fetches large values without reading them.
@@ -337,7 +330,13 @@ impl Connection {
     ///
     /// # Panics
     /// Panics unless [`Connection::accepts`] returns `true`.
-    pub fn command(&mut self, args: &[Bytes], host: &dyn Host, requests: &mut Vec<Request>) {
+    pub fn command(
+        &mut self,
+        args: &[Bytes],
+        host: &(impl AsHost + ?Sized),
+        requests: &mut Vec<Request>,
+    ) {
+        let host = host.as_host();
         assert!(self.accepts(), "a command was given to a connection that accepts none");
         if args.is_empty() {
             return;
@@ -367,7 +366,7 @@ impl Connection {
             Step::Turn(turn) => self.push(CommandState::Turn(turn), silent),
             Step::Map(map) => {
                 let me = (host.node_id(), self.port);
-                let bytes = redis::slot_map::encoded(map, &host.atlas(), me, self.protocol);
+                let bytes = redis::slot_map::encoded(map, &host.routing_table(), me, self.protocol);
                 self.push(CommandState::Encoded(bytes), silent);
             }
             Step::Hold(held) => {
@@ -392,9 +391,10 @@ impl Connection {
         &mut self,
         ticket: u64,
         answer: Answer,
-        host: &dyn Host,
+        host: &(impl AsHost + ?Sized),
         requests: &mut Vec<Request>,
     ) {
+        let host = host.as_host();
         if pipeline::pause::is_question(ticket) {
             return self.on_pause_answer(ticket, &answer, host, requests);
         }

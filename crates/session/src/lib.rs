@@ -6,26 +6,33 @@
 //! pub/sub, ACLs and Redis Cluster redirects.
 //!
 //! The crate uses no I/O, clocks, threads or ambient randomness. A driver (the server or the
-//! simulator) owns the socket, implements [`Host`] for node-wide state, and passes the requests to
-//! `kontiki-replica`, which routes and replicates them. That crate depends on this one, and
-//! re-exports its main types.
+//! simulator) owns the socket, implements the [`host`] traits for node-wide state, and passes the
+//! requests to `kontiki-replica`, which routes and replicates them. That crate depends on this one,
+//! and re-exports its main types.
 //!
 //! - [`connection`]: the per-connection state machine.
+//! - [`host`]: the node-wide services that a connection uses.
 //! - [`routing_table`]: a node's view of slot owners, group leaders and node addresses.
 //! - [`subscriptions`]: the node-wide pub/sub subscription table.
 //! - [`tracking`]: the node-wide tracking table for client-side caching.
 //! - [`types`]: requests, answers, failures and node metadata, shared with `kontiki-replica`.
 
+#[doc(hidden)]
+pub mod compat;
 pub mod connection;
+pub mod host;
 pub mod routing_table;
 pub mod subscriptions;
 pub mod tracking;
 pub mod types;
 
 pub use connection::{
-    ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, COMPATIBLE_WITH, Call, Connection, ConnectionLimits,
-    CrossSlot, Description, Host, KillFilter, Pause, Port, QueueBudget, Redirect, RedisMode,
-    Refused, SlowCall, StampedWrite, native_command, quoted, reply_bytes, reply_too_large,
+    COMPATIBLE_WITH, Connection, ConnectionLimits, Port, QueueBudget, StampedWrite, native_command,
+    quoted, reply_bytes, reply_too_large,
+};
+pub use host::{
+    ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, CrossSlot, Description, KillFilter, Pause, Redirect,
+    RedisMode, Refused, SlowCall,
 };
 pub use routing_table::{GroupPlace, Laggard, RoutingTable, Unserved};
 pub use subscriptions::{Heard, Message, Subscriptions, Topic};

@@ -9,9 +9,8 @@ mod breakpoints;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_replica::{
-    Answer, Caller, Failure, Found, Host, Migrator, MigratorLimits, MigratorOutput, Report, Target,
-};
+use kontiki_replica::host::Clock;
+use kontiki_replica::{Answer, Caller, Failure, Found, Migrator, MigratorLimits, MigratorOutput, Report, Target};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, info};

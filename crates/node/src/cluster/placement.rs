@@ -26,7 +26,8 @@ use kontiki_replica::ownership::{BEGINS_AFTER, Beginning, CONTROLLER};
 use kontiki_replica::placement::{
     Pace, Placing, controller_nodes, first_replica, leaders, life_of, place,
 };
-use kontiki_replica::{ChangeKind, FIRST_GROUP, GroupStatus, Host};
+use kontiki_replica::host::Topology;
+use kontiki_replica::{ChangeKind, FIRST_GROUP, GroupStatus};
 use kontiki_shard::{Call, Configuration, GroupEntry, GroupRef, Observed, Op, Told};
 use kontiki_storage::directory::Directory;
 use kontiki_storage::disk::RealDisk;
@@ -111,7 +112,7 @@ impl Reconciler {
             // A stopping node only transfers its leaderships.
             return true;
         }
-        let Some(configuration) = self.node.atlas().configuration.clone() else {
+        let Some(configuration) = self.node.routing_table().configuration.clone() else {
             return self.adopt().await;
         };
         let (sender, report) = oneshot::channel();

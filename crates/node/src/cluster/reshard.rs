@@ -11,9 +11,8 @@ use kontiki_kv::{Proposal, Reply as KvReply, WriteRequest};
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{Failure, FailureCode, Outcome, proto};
 use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
-use kontiki_replica::{
-    Answer as Answered, Ask, Caller, Host, RETENTION_MILLIS, RoutingTable, SessionWrite, Target,
-};
+use kontiki_replica::host::{Clock, Topology};
+use kontiki_replica::{Answer as Answered, Ask, Caller, RETENTION_MILLIS, RoutingTable, SessionWrite, Target};
 use kontiki_shard::balance::{self, Cut, Loads, Wishes};
 use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
@@ -126,7 +125,7 @@ pub(crate) async fn tell(node: &Shared, to: GroupId, call: &Call) -> Result<Told
 
 pub(crate) async fn overview(node: &Shared) -> Result<Overview, Status> {
     node.await_topology().await.map_err(told)?;
-    if !node.atlas().is_sharded() {
+    if !node.routing_table().is_sharded() {
         return Err(not_sharded());
     }
     match ask(node, &Query::Overview).await? {
@@ -186,7 +185,7 @@ pub(crate) async fn slots(
 
 /// Returns the nodes of the controller's voters.
 fn controller_nodes(node: &Shared) -> Vec<u64> {
-    let routing = node.atlas();
+    let routing = node.routing_table();
     let place = routing.groups.get(&CONTROLLER);
     place.into_iter().flat_map(|place| &place.nodes).map(|node| node.0).collect()
 }
@@ -236,7 +235,7 @@ pub(crate) async fn reshape(
         Change::Join(join) => {
             let now = overview(node).await?;
             let nodes = match join.nodes.is_empty() {
-                true => balance::choose(&now.configuration, &alive(&node.atlas()), REPLICAS),
+                true => balance::choose(&now.configuration, &alive(&node.routing_table()), REPLICAS),
                 false => known(node, &join.nodes).await?,
             };
             let op = Op::Join { groups: vec![(GroupId(join.group), nodes)] };
@@ -276,7 +275,7 @@ pub(crate) async fn reshape(
 
 /// Removes a drained node from the cluster.
 async fn forget(node: &Shared, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
-    let routing = node.atlas();
+    let routing = node.routing_table();
     let Some((info, _)) = routing.nodes.get(&id) else {
         let now = overview(node).await?.configuration;
         if now.gone().iter().any(|(gone, _)| *gone == id) {
@@ -298,7 +297,7 @@ async fn enable_sharding(node: &Shared) -> Result<proto::ReshapeResponse, Status
     node.await_topology().await.map_err(told)?;
     node.placing.enable_sharding();
     let deadline = tokio::time::Instant::now() + SHARDING_TIMEOUT;
-    while !node.atlas().is_sharded() {
+    while !node.routing_table().is_sharded() {
         if tokio::time::Instant::now() >= deadline {
             let message = "the controller has not started yet; this node keeps trying";
             return Err(Failure::unknown(FailureCode::Timeout, message).into());
@@ -318,7 +317,7 @@ async fn known(node: &Shared, wanted: &[u64]) -> Result<Vec<NodeId>, Status> {
     let deadline = tokio::time::Instant::now() + ALIVE_TIMEOUT;
     let wanted: Vec<NodeId> = wanted.iter().copied().map(NodeId).collect();
     let missing = || {
-        let alive = alive(&node.atlas());
+        let alive = alive(&node.routing_table());
         wanted.iter().copied().find(|node| !alive.contains(node))
     };
     while missing().is_some() && tokio::time::Instant::now() < deadline {
@@ -477,7 +476,7 @@ async fn set_placement(
     plan: impl Fn(&Overview, &[NodeId]) -> Result<Wishes, Status>,
 ) -> Result<proto::ReshapeResponse, Status> {
     let now = overview(node).await?;
-    let placements = plan(&now, &alive(&node.atlas()))?;
+    let placements = plan(&now, &alive(&node.routing_table()))?;
     let mut epoch = now.configuration.epoch();
     let mut groups = Vec::new();
     for (id, nodes) in placements {

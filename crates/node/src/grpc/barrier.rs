@@ -14,7 +14,8 @@ use kontiki_kv::command::{Read, Write};
 use kontiki_kv::{Proposal, Reply, TxnId, TxnStep, Unresolved, WriteRequest, barrier_key};
 use kontiki_net::proto::{EndRestResponse, Resting, RestingGroup};
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::{Ask, Host, RETENTION_MILLIS, SessionWrite, Target};
+use kontiki_replica::host::{Clock, Topology};
+use kontiki_replica::{Ask, RETENTION_MILLIS, SessionWrite, Target};
 use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
 use tonic::Status;
 
@@ -33,7 +34,7 @@ const GROUPS_MAX: usize = 128;
 impl KvService {
     /// Establishes the barrier in all groups.
     pub(crate) async fn acquire_barrier(&self) -> Result<Resting, Status> {
-        let routing = self.0.atlas();
+        let routing = self.0.routing_table();
         let groups = routing.data_groups().count();
         if !routing.is_sharded() || groups < 2 {
             return Ok(Resting::default());

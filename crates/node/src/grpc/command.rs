@@ -6,7 +6,8 @@ use kontiki_net::proto::{
     CommandReplies, CommandReply, CommandRequest, CommandResponse, command_reply,
 };
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::{Host, native_command, reply_bytes};
+use kontiki_replica::host::Clock;
+use kontiki_replica::{native_command, reply_bytes};
 use tonic::Status;
 
 use crate::grpc::service::{KvService, invalid, refused, unexpected};

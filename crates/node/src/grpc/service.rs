@@ -12,10 +12,8 @@ use kontiki_kv::{
 use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
-use kontiki_replica::{
-    Answer, Ask, Caller, CrossSlot, FIRST_GROUP, Failure, Host, RETENTION_MILLIS, Request,
-    RoutingTable, SessionWrite, StampedWrite, Target,
-};
+use kontiki_replica::host::{Clock, Topology};
+use kontiki_replica::{Answer, Ask, Caller, CrossSlot, FIRST_GROUP, Failure, RETENTION_MILLIS, Request, RoutingTable, SessionWrite, StampedWrite, Target};
 use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::{Response, Status};
@@ -90,7 +88,7 @@ impl KvService {
 
     /// Routes a command with `keys` keys. `slot` is their common slot, if there is one.
     fn target(&self, slot: Option<Slot>, keys: usize) -> Result<Target, Status> {
-        if !self.0.atlas().is_sharded() {
+        if !self.0.routing_table().is_sharded() {
             return Ok(Target::Group(FIRST_GROUP));
         }
         match slot {
@@ -116,7 +114,7 @@ impl KvService {
             return Err(invalid("seq must be at least 1 and low at most seq"));
         }
         self.0.await_topology().await.map_err(told)?;
-        let laggard = self.0.atlas().laggard;
+        let laggard = self.0.routing_table().laggard;
         if let Some(refusal) = laggard.and_then(|laggard| laggard.refusal(write.level())) {
             return Err(invalid(&refusal));
         }
@@ -130,7 +128,7 @@ impl KvService {
             );
             return Err(NetFailure::not_applied(FailureCode::TooLarge, message).into());
         }
-        let routing = self.0.atlas();
+        let routing = self.0.routing_table();
         let to = StampedWrite::target(&write, &routing);
         let is_wide = routing.is_sharded() && !matches!(to, Some(Target::Slot(_)));
         if is_wide && self.0.settings.cross_slot == CrossSlot::Refuse {
@@ -311,7 +309,7 @@ impl Kv for KvService {
             .nodes
             .into_iter()
             .map(|(info, _)| proto::Endpoint { node: info.id.0, grpc: info.grpc });
-        let routing = self.0.atlas();
+        let routing = self.0.routing_table();
         let leader = self.0.view.leader.load(std::sync::atomic::Ordering::Relaxed);
         Ok(Response::new(proto::StatusResponse {
             cluster_id: self.0.cluster,

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use kontiki_kv::{KeyRow, Kind};
 use kontiki_net::proto::{self, Element, KeyAndValue};
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::{FIRST_GROUP, Host};
+use kontiki_replica::host::{Entropy, Topology};
+use kontiki_replica::FIRST_GROUP;
 use kontiki_types::{Epoch, GroupId, LogTime, SYSTEM_DATABASE, split_key};
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -32,7 +33,7 @@ impl KvService {
         &self,
         request: proto::OpenViewRequest,
     ) -> Result<proto::OpenViewResponse, Status> {
-        let routing = self.0.atlas();
+        let routing = self.0.routing_table();
         let groups: Vec<u32> = match &routing.configuration {
             None => vec![FIRST_GROUP.0],
             Some(known) => known.groups().map(|(id, _)| id.0).collect(),
@@ -78,7 +79,7 @@ impl KvService {
                 let message = "the node has no replica of the group, or cannot take a view of it";
                 Status::from(Failure::may_retry(FailureCode::NoLeader, message))
             })?;
-            let routing = self.0.atlas();
+            let routing = self.0.routing_table();
             let is_settled = match (&taken.served, &routing.configuration) {
                 (Some(served), Some(known)) => *served == known.slots_of(Some(group)),
                 // An unsharded group serves every slot.

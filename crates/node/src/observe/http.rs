@@ -12,7 +12,7 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::serve::Listener;
 use kontiki_net::{Connection, HttpListener};
-use kontiki_replica::Host as _;
+use kontiki_replica::host::Topology;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tracing::warn;
@@ -72,7 +72,7 @@ async fn ready(State(node): State<Arc<Shared>>) -> impl IntoResponse {
     if node.stopping.load(Ordering::Relaxed) {
         return (StatusCode::SERVICE_UNAVAILABLE, "the node is shutting down\n".to_owned());
     }
-    match node.atlas().unserved() {
+    match node.routing_table().unserved() {
         None if !node.knows_topology() => {
             (StatusCode::SERVICE_UNAVAILABLE, "the slot map is not known yet\n".to_owned())
         }

@@ -7,7 +7,8 @@ use std::fmt::Write;
 use std::sync::atomic::Ordering;
 
 use kontiki_kv::{DatabaseKeys, KeyCounts};
-use kontiki_replica::{COMPATIBLE_WITH, Host, RedisMode, Topic};
+use kontiki_replica::host::{Clock, Topology};
+use kontiki_replica::{COMPATIBLE_WITH, RedisMode, Topic};
 use kontiki_types::DATABASES;
 
 use crate::metrics;
@@ -217,7 +218,7 @@ fn stats(node: &Shared) -> Vec<String> {
 
 fn replication(node: &Shared) -> Vec<String> {
     let view = &node.view;
-    let leads = node.atlas().data_groups().any(|(_, place)| place.leader == Some(node.id));
+    let leads = node.routing_table().data_groups().any(|(_, place)| place.leader == Some(node.id));
     vec![
         // Every node accepts reads and writes, so clients see each as a master.
         "role:master".to_owned(),

@@ -11,7 +11,8 @@ use kontiki_apply::{Event, LogWork, Task, Trouble, TroubleKind};
 use kontiki_net::PeerTransport;
 use kontiki_raft::{Role, StorageSpace};
 use kontiki_replica::ownership::CONTROLLER;
-use kontiki_replica::{Caller, ChangeFailure, Core, Effect, EventSetting, Host, NodeInfo, Request};
+use kontiki_replica::host::{PubSub, Topology};
+use kontiki_replica::{Caller, ChangeFailure, Core, Effect, EventSetting, NodeInfo, Request};
 use kontiki_types::{GroupId, Member};
 use tokio::sync::{oneshot, watch};
 use tracing::{debug, info, warn};
@@ -579,7 +580,7 @@ impl EventLoop {
         let version = Some(self.core.atlas_version());
         if self.routing_version != version {
             let is_first = std::mem::replace(&mut self.routing_version, version).is_none();
-            let (routing, before) = (self.core.atlas(), self.node.atlas());
+            let (routing, before) = (self.core.atlas(), self.node.routing_table());
             if let Some(configuration) = &routing.configuration
                 && (is_first || before.epoch() != routing.epoch())
             {
@@ -620,7 +621,7 @@ impl EventLoop {
             }
             if !self.node.stopping.load(Ordering::Relaxed) {
                 let ahead = self.core.clock_ahead();
-                for line in self.reports.look(&self.node.atlas(), ahead, now) {
+                for line in self.reports.look(&self.node.routing_table(), ahead, now) {
                     warn!("{line}");
                 }
             }

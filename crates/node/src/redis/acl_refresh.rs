@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::{Parsed, users};
-use kontiki_replica::{Answer, Host, Target};
+use kontiki_replica::host::AccessControl;
+use kontiki_replica::{Answer, Target};
 use tokio::sync::watch;
 
 use crate::shared::Shared;

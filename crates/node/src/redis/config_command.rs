@@ -9,7 +9,7 @@ mod setting;
 use bytes::Bytes;
 use kontiki_kv::command::glob;
 use kontiki_kv::{Limit, Policy};
-use kontiki_replica::Host;
+use kontiki_replica::host::PubSub;
 use kontiki_types::DATABASES;
 
 use crate::metrics::slow_log::SLOWLOG_LEN_MAX;
@@ -153,7 +153,7 @@ fn live(node: &Shared) -> Vec<Setting> {
             Form::Number(0, i64::MAX),
             |node, most| {
                 let most = usize::try_from(number(most)).unwrap_or(usize::MAX);
-                node.tracking(&mut |all| all.limit(most));
+                node.with_tracking(&mut |all| all.limit(most));
                 Ok(())
             },
         ),

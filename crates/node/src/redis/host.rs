@@ -1,4 +1,4 @@
-//! The node's implementation of `Host`, the interface used by client connections.
+//! The node's implementation of the host traits, the interface used by client connections.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -7,8 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_kv::command::users::Users;
 use kontiki_kv::{Policy, Reply};
+use kontiki_replica::host::{
+    AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PubSub, ServerConfig, Telemetry,
+    Topology,
+};
 use kontiki_replica::{
-    Call, CrossSlot, Description, Host, KillFilter, Message, Pause, Redirect, RedisMode, Refused,
+    Call, CrossSlot, Description, KillFilter, Message, Pause, Redirect, RedisMode, Refused,
     RoutingTable, SlowCall, Subscriptions, Tracking, TrackingNews, quoted,
 };
 use kontiki_types::{Instant, LogTime, NodeId, SplitMix64};
@@ -51,7 +55,15 @@ impl Shared {
     }
 }
 
-impl Host for Shared {
+impl Clock for Shared {
+    fn now(&self) -> Instant {
+        clock::now()
+    }
+
+    fn wall_clock(&self) -> Duration {
+        clock::wall_clock()
+    }
+
     fn log_time(&self) -> LogTime {
         let base = self.view.log_time.load(Ordering::Acquire);
         if base == 0 {
@@ -62,8 +74,24 @@ impl Host for Shared {
         let since = clock::now().since(at).as_millis();
         LogTime(base.saturating_add(u64::try_from(since).unwrap_or(0)))
     }
+}
 
-    fn atlas(&self) -> Arc<RoutingTable> {
+impl Entropy for Shared {
+    fn random(&self) -> u64 {
+        SplitMix64::new(self.random.fetch_add(SplitMix64::GAMMA, Ordering::Relaxed)).number()
+    }
+
+    fn secure_random(&self) -> Option<u64> {
+        kontiki_storage::random_u64().ok()
+    }
+}
+
+impl Topology for Shared {
+    fn node_id(&self) -> NodeId {
+        self.id
+    }
+
+    fn routing_table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.routing.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -71,12 +99,23 @@ impl Host for Shared {
         self.has_topology.load(Ordering::Acquire)
     }
 
-    fn request_timeout(&self) -> Duration {
-        self.settings.request_timeout
+    fn replicas_in_quorum(&self) -> usize {
+        self.view.voters.load(Ordering::Relaxed) / 2
     }
 
-    fn node_id(&self) -> NodeId {
-        self.id
+    /// Always false in a sharded store, where only a group's leader knows.
+    fn is_out_of_memory(&self) -> bool {
+        let limit = self.limit();
+        limit.bytes > 0
+            && limit.policy == Policy::Refuse
+            && !self.routing_table().is_sharded()
+            && self.keys().size > limit.bytes
+    }
+}
+
+impl ServerConfig for Shared {
+    fn request_timeout(&self) -> Duration {
+        self.settings.request_timeout
     }
 
     fn redirect(&self) -> Redirect {
@@ -91,16 +130,20 @@ impl Host for Shared {
         self.settings.redis_mode
     }
 
-    fn wall_clock(&self) -> Duration {
-        clock::wall_clock()
+    fn config_get(&self, patterns: &[Bytes]) -> Vec<(String, String)> {
+        config_command::get(self, patterns)
     }
 
-    fn random(&self) -> u64 {
-        SplitMix64::new(self.random.fetch_add(SplitMix64::GAMMA, Ordering::Relaxed)).number()
+    fn config_set(&self, changes: &[(String, Bytes)]) -> Result<(), String> {
+        config_command::set(self, changes)
     }
+}
 
-    fn secret(&self) -> Option<u64> {
-        kontiki_storage::random_u64().ok()
+impl AccessControl for Shared {
+    fn authenticate(&self, user: &[u8], password: &[u8]) -> Option<bool> {
+        let security = self.security.now();
+        let expected = security.password.as_ref()?;
+        Some(expected.matches(password) && user == b"default")
     }
 
     fn users(&self) -> Arc<Users> {
@@ -111,46 +154,34 @@ impl Host for Shared {
         self.users.version()
     }
 
-    fn keep_users(&self, users: Users, is_change: bool) {
+    fn update_users(&self, users: Users, is_change: bool) {
         if is_change {
             self.broadcast_users(&users);
         }
         self.cache_users(users, None);
     }
 
-    fn replace_users(&self, users: Users, cached: u64) {
-        self.cache_users(users, Some(cached));
+    fn replace_users(&self, users: Users, version: u64) {
+        self.cache_users(users, Some(version));
     }
 
-    fn was_refused(&self, refused: Refused) {
+    fn log_denial(&self, refused: Refused) {
         let client = self.registry.list(&[refused.connection], None);
         self.users.note(refused, client.trim_end().to_owned());
     }
 
-    fn refusals(&self, args: &[Bytes]) -> Reply {
+    fn acl_log(&self, args: &[Bytes]) -> Reply {
         self.users.show(args)
     }
+}
 
-    fn authenticate(&self, user: &[u8], password: &[u8]) -> Option<bool> {
-        let security = self.security.now();
-        let expected = security.password.as_ref()?;
-        Some(expected.matches(password) && user == b"default")
-    }
-
-    fn info(&self, sections: &[String]) -> String {
-        self.info_as(RedisMode::Standalone, sections)
-    }
-
-    fn info_as(&self, mode: RedisMode, sections: &[String]) -> String {
-        info::text(self, mode, sections)
+impl ClientRegistry for Shared {
+    fn update_client(&self, id: u64, description: &Description) {
+        self.registry.describe(id, description);
     }
 
     fn client_list(&self, ids: &[u64], kind: Option<&str>) -> String {
         self.registry.list(ids, kind)
-    }
-
-    fn describe(&self, id: u64, description: &Description) {
-        self.registry.describe(id, description);
     }
 
     fn client_kill(&self, filter: &KillFilter) -> usize {
@@ -159,15 +190,6 @@ impl Host for Shared {
 
     fn client_unblock(&self, id: u64, with_error: bool) -> bool {
         self.registry.unblock(id, with_error)
-    }
-
-    /// Always false in a sharded store, where only a group's leader knows.
-    fn is_full(&self) -> bool {
-        let limit = self.limit();
-        limit.bytes > 0
-            && limit.policy == Policy::Refuse
-            && !self.atlas().is_sharded()
-            && self.keys().size > limit.bytes
     }
 
     fn pause(&self) -> Option<Pause> {
@@ -180,63 +202,11 @@ impl Host for Shared {
             self.registry.wake_all();
         }
     }
+}
 
-    fn is_monitored(&self) -> bool {
-        self.monitors.are_any()
-    }
-
-    fn monitor(&self, id: u64, sees: bool) {
-        self.monitors.set(id, sees);
-        if sees {
-            self.ask_for_called();
-        }
-    }
-
-    fn show(&self, id: u64, database: u8, words: &[u8]) {
-        self.ask_for_called();
-        self.show_command(&self.registry.address(id), database, words);
-    }
-
-    fn config_get(&self, patterns: &[Bytes]) -> Vec<(String, String)> {
-        config_command::get(self, patterns)
-    }
-
-    fn config_set(&self, name: &str, value: &[u8]) -> Result<(), String> {
-        self.config_change(&[(name.to_owned(), Bytes::copy_from_slice(value))])
-    }
-
-    fn config_change(&self, changes: &[(String, Bytes)]) -> Result<(), String> {
-        config_command::set(self, changes)
-    }
-
-    fn replicas_in_quorum(&self) -> usize {
-        self.view.voters.load(Ordering::Relaxed) / 2
-    }
-
-    fn slow_commands(&self) -> u64 {
-        self.metrics.slow.commands()
-    }
-
-    fn now(&self) -> Instant {
-        clock::now()
-    }
-
-    fn called(&self, call: &Call<'_>) -> bool {
-        self.metrics.statistics.count(call);
-        self.metrics.slow.was_called(call)
-    }
-
-    fn was_slow(&self, call: SlowCall) {
-        let address = self.registry.address(call.connection);
-        self.metrics.slow.keep(call, address);
-    }
-
-    fn slow_events(&self, args: &[Bytes]) -> Reply {
-        self.metrics.slow.answer(args, &self.metrics.statistics)
-    }
-
-    fn subscriptions(&self, with: &mut dyn FnMut(&mut Subscriptions)) {
-        with(&mut self.messages.lock());
+impl PubSub for Shared {
+    fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
+        f(&mut self.messages.lock());
     }
 
     fn publish(&self, message: Message) -> usize {
@@ -249,13 +219,51 @@ impl Host for Shared {
         receivers
     }
 
-    fn tracking(&self, ask: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
-        let news = ask(&mut self.messages.tracking());
+    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
+        let news = f(&mut self.messages.tracking());
         self.tell(news);
     }
 
-    fn sees_changes(&self, key: &[u8]) -> bool {
+    fn observes_key(&self, key: &[u8]) -> bool {
         self.applies(key)
+    }
+}
+
+impl Monitoring for Shared {
+    fn is_monitored(&self) -> bool {
+        self.monitors.are_any()
+    }
+
+    fn set_monitor(&self, id: u64, is_on: bool) {
+        self.monitors.set(id, is_on);
+        if is_on {
+            self.ask_for_called();
+        }
+    }
+
+    fn feed_monitors(&self, id: u64, database: u8, quoted_args: &[u8]) {
+        self.ask_for_called();
+        self.show_command(&self.registry.address(id), database, quoted_args);
+    }
+}
+
+impl Telemetry for Shared {
+    fn info(&self, mode: RedisMode, sections: &[String]) -> String {
+        info::text(self, mode, sections)
+    }
+
+    fn record_call(&self, call: &Call<'_>) -> bool {
+        self.metrics.statistics.count(call);
+        self.metrics.slow.was_called(call)
+    }
+
+    fn record_slow_call(&self, call: SlowCall) {
+        let address = self.registry.address(call.connection);
+        self.metrics.slow.keep(call, address);
+    }
+
+    fn latency_command(&self, args: &[Bytes]) -> Reply {
+        self.metrics.slow.answer(args, &self.metrics.statistics)
     }
 
     fn reset_statistics(&self) {

@@ -5,7 +5,8 @@
 //! missed, all keys are invalidated.
 
 use kontiki_kv::{ChangedKeys, EventFlags};
-use kontiki_replica::{Host as _, TrackingNews};
+use kontiki_replica::host::Topology;
+use kontiki_replica::TrackingNews;
 use kontiki_types::{ClientId, Slot};
 
 use crate::shared::Shared;
@@ -47,7 +48,7 @@ impl Shared {
 
     /// Returns whether the key's group has a local replica.
     pub(crate) fn applies(&self, key: &[u8]) -> bool {
-        let owner = self.atlas().owner(Slot::of(key));
+        let owner = self.routing_table().owner(Slot::of(key));
         owner.is_some_and(|group| self.has_replica(group))
     }
 }

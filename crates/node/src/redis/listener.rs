@@ -19,7 +19,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use kontiki_replica::{Answer, Connection, Heard, Host, Port, Request, reply_too_large};
+use kontiki_replica::host::AccessControl;
+use kontiki_replica::{Answer, Connection, Heard, Port, Request, reply_too_large};
 use kontiki_resp::{RequestParse, RequestParser};
 use kontiki_types::ClientId;
 use tokio::net::{TcpListener, TcpStream};

@@ -1,7 +1,8 @@
 //! Pub/sub delivery to local subscribers, and their disconnection on message loss.
 
 use kontiki_kv::{EventFlags, Limit};
-use kontiki_replica::{Host, Message};
+use kontiki_replica::host::Monitoring;
+use kontiki_replica::Message;
 use tracing::info;
 
 use crate::input::Input;

@@ -17,9 +17,10 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Instant, LogTime, Seq, Slot};
 
 use super::pipeline::order::OrderScope;
-use super::pipeline::route::{CROSS_SLOT, CrossSlot};
+use super::pipeline::route::CROSS_SLOT;
 use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS};
-use super::{CommandState, Connection, HeldCommand, Host, Item, Step, error, reply_of};
+use super::{CommandState, Connection, HeldCommand, Item, Step, error, reply_of};
+use crate::host::{AsHost, CrossSlot, Host};
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, Ask, FIRST_GROUP, Failure, Request, Target};
 
@@ -176,7 +177,7 @@ fn parts(attempts: &[Parsed], routing: &RoutingTable) -> Vec<Part> {
 impl Connection {
     /// Routes a blocking command.
     pub(super) fn route_blocking(&mut self, blocking: Blocking, host: &dyn Host) -> Step {
-        let routing = host.atlas();
+        let routing = host.routing_table();
         let is_asking = std::mem::take(&mut self.cluster_state.is_asking);
         let mut slots = Vec::new();
         for attempt in &blocking.attempts {
@@ -212,7 +213,8 @@ impl Connection {
     }
 
     /// Times out a blocked command, or resumes a command whose pause has ended.
-    pub fn tick(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
+    pub fn tick(&mut self, host: &(impl AsHost + ?Sized), requests: &mut Vec<Request>) {
+        let host = host.as_host();
         if self.is_paused() {
             return self.resume(host, requests);
         }
@@ -226,13 +228,14 @@ impl Connection {
         }
     }
 
-    /// Unblocks the client for `CLIENT UNBLOCK`; see [`Host::client_unblock`].
+    /// Unblocks the client for `CLIENT UNBLOCK`; see `ClientRegistry::client_unblock`.
     pub fn unblocked_by_client(
         &mut self,
         with_error: bool,
-        host: &dyn Host,
+        host: &(impl AsHost + ?Sized),
         requests: &mut Vec<Request>,
     ) {
+        let host = host.as_host();
         const LINE: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
         let reply = if with_error { error(LINE) } else { Reply::NilArray };
         self.unblock(reply, host, requests);
@@ -240,7 +243,12 @@ impl Connection {
 
     /// Fails the blocked command, unless an element is available now. For a driver that cannot
     /// buffer more input, and so would not notice if the client disconnected.
-    pub fn unblock_for_input(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
+    pub fn unblock_for_input(
+        &mut self,
+        host: &(impl AsHost + ?Sized),
+        requests: &mut Vec<Request>,
+    ) {
+        let host = host.as_host();
         const LINE: &str =
             "UNBLOCKED too much input is pipelined behind a blocking command; nothing was taken";
         self.unblock(error(LINE), host, requests);
@@ -588,7 +596,7 @@ impl Connection {
         if blocked.end.is_some() || attempts.is_empty() {
             return Some(blocked.end.take().unwrap_or(Reply::NilArray));
         }
-        blocked.parts = parts(&attempts, &host.atlas());
+        blocked.parts = parts(&attempts, &host.routing_table());
         blocked.attempts = attempts;
         blocked.under_way = PendingOp::Nothing;
         self.register_parts(blocked, Registration::Stay, requests);
@@ -605,7 +613,7 @@ impl Connection {
     ) -> Option<Reply> {
         let one = &blocked.attempts[attempt];
         let command = blocked.whole.as_ref().unwrap_or(one).clone();
-        if command.slot().is_none() && host.atlas().is_sharded() {
+        if command.slot().is_none() && host.routing_table().is_sharded() {
             let txn = Box::new(CrossGroupTxn::of_command(command));
             let first = self.next_ticket;
             let state = self.begin_txn(txn, host, requests);

@@ -15,6 +15,10 @@ use kontiki_kv::{Proposal, WriteRequest};
 use kontiki_types::{LogTime, Slot};
 
 use super::*;
+use crate::host::{
+    AccessControl, ClientRegistry, Clock, CrossSlot, Description, Entropy, KillFilter, Monitoring,
+    Pause, PubSub, Redirect, RedisMode, ServerConfig, Telemetry, Topology,
+};
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Heard, Subscriptions};
 use crate::tracking::{Tracking, TrackingNews};
@@ -54,101 +58,142 @@ struct Still {
     users: RefCell<Arc<Users>>,
 }
 
-impl Host for Still {
-    fn log_time(&self) -> LogTime {
-        LogTime(1_000_000)
-    }
-    fn atlas(&self) -> Arc<RoutingTable> {
-        Arc::clone(&self.atlas)
-    }
-    fn node_id(&self) -> NodeId {
-        NodeId(1)
-    }
-    fn redirect(&self) -> Redirect {
-        self.redirect
-    }
-    fn cross_slot(&self) -> CrossSlot {
-        self.cross_slot
-    }
-    fn knows_topology(&self) -> bool {
-        !self.lacks_topology
-    }
-    fn request_timeout(&self) -> Duration {
-        Duration::from_secs(5)
-    }
+impl Clock for Still {
     fn now(&self) -> Instant {
         self.now
     }
-    fn redis_mode(&self) -> RedisMode {
-        self.redis_mode
-    }
+
     fn wall_clock(&self) -> Duration {
         Duration::new(5, 7_000)
     }
+
+    fn log_time(&self) -> LogTime {
+        LogTime(1_000_000)
+    }
+}
+
+impl Entropy for Still {
     fn random(&self) -> u64 {
         4
     }
-    fn authenticate(&self, user: &[u8], password: &[u8]) -> Option<bool> {
-        self.password.map(|expected| user == b"default" && password == expected)
+}
+
+impl Topology for Still {
+    fn node_id(&self) -> NodeId {
+        NodeId(1)
     }
-    fn users(&self) -> Arc<Users> {
-        Arc::clone(&self.users.borrow())
+
+    fn routing_table(&self) -> Arc<RoutingTable> {
+        Arc::clone(&self.atlas)
     }
-    fn users_version(&self) -> u64 {
-        self.users.borrow().version
+
+    fn knows_topology(&self) -> bool {
+        !self.lacks_topology
     }
-    fn keep_users(&self, users: Users, _is_change: bool) {
-        *self.users.borrow_mut() = Arc::new(users);
-    }
-    fn info(&self, _sections: &[String]) -> String {
-        "redis_version:7.0.15\r\n".to_owned()
-    }
-    fn client_list(&self, _ids: &[u64], _kind: Option<&str>) -> String {
-        "id=1\n".to_owned()
-    }
-    fn describe(&self, _id: u64, description: &Description) {
-        *self.described.borrow_mut() = description.clone();
-    }
-    fn client_kill(&self, _filter: &KillFilter) -> usize {
-        0
-    }
-    fn config_get(&self, _patterns: &[Bytes]) -> Vec<(String, String)> {
-        vec![("save".to_owned(), String::new())]
-    }
-    fn config_set(&self, name: &str, _value: &[u8]) -> Result<(), String> {
-        Err(format!("no {name}"))
-    }
+
     fn replicas_in_quorum(&self) -> usize {
         1
     }
-    fn slow_commands(&self) -> u64 {
+}
+
+impl ServerConfig for Still {
+    fn request_timeout(&self) -> Duration {
+        Duration::from_secs(5)
+    }
+
+    fn redirect(&self) -> Redirect {
+        self.redirect
+    }
+
+    fn cross_slot(&self) -> CrossSlot {
+        self.cross_slot
+    }
+
+    fn redis_mode(&self) -> RedisMode {
+        self.redis_mode
+    }
+
+    fn config_get(&self, _patterns: &[Bytes]) -> Vec<(String, String)> {
+        vec![("save".to_owned(), String::new())]
+    }
+
+    fn config_set(&self, changes: &[(String, Bytes)]) -> Result<(), String> {
+        Err(format!("no {}", changes[0].0))
+    }
+}
+
+impl AccessControl for Still {
+    fn authenticate(&self, user: &[u8], password: &[u8]) -> Option<bool> {
+        self.password.map(|expected| user == b"default" && password == expected)
+    }
+
+    fn users(&self) -> Arc<Users> {
+        Arc::clone(&self.users.borrow())
+    }
+
+    fn users_version(&self) -> u64 {
+        self.users.borrow().version
+    }
+
+    fn update_users(&self, users: Users, _is_change: bool) {
+        *self.users.borrow_mut() = Arc::new(users);
+    }
+}
+
+impl ClientRegistry for Still {
+    fn update_client(&self, _id: u64, description: &Description) {
+        *self.described.borrow_mut() = description.clone();
+    }
+
+    fn client_list(&self, _ids: &[u64], _kind: Option<&str>) -> String {
+        "id=1\n".to_owned()
+    }
+
+    fn client_kill(&self, _filter: &KillFilter) -> usize {
         0
     }
+
     fn pause(&self) -> Option<Pause> {
         self.pause.get()
     }
+
     fn set_pause(&self, pause: Option<Pause>) {
         self.pause.set(pause);
     }
-    fn is_monitored(&self) -> bool {
-        self.seen.is_some()
+}
+
+impl PubSub for Still {
+    fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
+        f(&mut self.subscriptions.borrow_mut());
     }
-    fn show(&self, _id: u64, database: u8, words: &[u8]) {
-        let line = format!("{database}{}", String::from_utf8_lossy(words));
-        self.seen.iter().for_each(|seen| seen.borrow_mut().push(line.clone()));
-    }
-    fn subscriptions(&self, with: &mut dyn FnMut(&mut Subscriptions)) {
-        with(&mut self.subscriptions.borrow_mut());
-    }
-    fn tracking(&self, ask: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
-        self.heard.borrow_mut().extend(ask(&mut self.tracking.borrow_mut()));
-    }
+
     fn publish(&self, message: Message) -> usize {
         let mut heard = self.heard.borrow_mut();
         let hand = |connection, one| heard.push((connection, one));
         let count = self.subscriptions.borrow().spread(&message, hand);
         self.published.borrow_mut().push(message);
         count
+    }
+
+    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
+        self.heard.borrow_mut().extend(f(&mut self.tracking.borrow_mut()));
+    }
+}
+
+impl Monitoring for Still {
+    fn is_monitored(&self) -> bool {
+        self.seen.is_some()
+    }
+
+    fn feed_monitors(&self, _id: u64, database: u8, quoted_args: &[u8]) {
+        let line = format!("{database}{}", String::from_utf8_lossy(quoted_args));
+        self.seen.iter().for_each(|seen| seen.borrow_mut().push(line.clone()));
+    }
+}
+
+impl Telemetry for Still {
+    fn info(&self, _mode: RedisMode, _sections: &[String]) -> String {
+        "redis_version:7.0.15\r\n".to_owned()
     }
 }
 

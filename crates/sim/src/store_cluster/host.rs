@@ -5,7 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_replica::{Core, Description, Host, KillFilter, Redirect, RoutingTable};
+use kontiki_replica::host::{
+    AccessControl, ClientRegistry, Clock, Entropy, Monitoring, PubSub, ServerConfig, Telemetry,
+    Topology,
+};
+use kontiki_replica::{Core, Description, KillFilter, Redirect, RedisMode, RoutingTable};
 use kontiki_types::{Instant, LogTime, NodeId};
 
 use crate::random::Random;
@@ -32,66 +36,81 @@ impl<'a> SimHost<'a> {
     }
 }
 
-impl Host for SimHost<'_> {
-    fn log_time(&self) -> LogTime {
-        self.log_time
-    }
-
-    fn atlas(&self) -> Arc<RoutingTable> {
-        Arc::clone(self.routing_table)
-    }
-
-    fn node_id(&self) -> NodeId {
-        self.id
-    }
-
-    fn redirect(&self) -> Redirect {
-        Redirect::Auto
+impl Clock for SimHost<'_> {
+    fn now(&self) -> Instant {
+        self.now
     }
 
     fn wall_clock(&self) -> Duration {
         Duration::from_millis(self.wall.0)
     }
 
+    fn log_time(&self) -> LogTime {
+        self.log_time
+    }
+}
+
+impl Entropy for SimHost<'_> {
     fn random(&self) -> u64 {
         self.random.borrow_mut().number()
     }
+}
 
-    fn authenticate(&self, _user: &[u8], _password: &[u8]) -> Option<bool> {
-        None
+impl Topology for SimHost<'_> {
+    fn node_id(&self) -> NodeId {
+        self.id
     }
 
-    fn info(&self, _sections: &[String]) -> String {
-        String::new()
+    fn routing_table(&self) -> Arc<RoutingTable> {
+        Arc::clone(self.routing_table)
     }
 
-    fn client_list(&self, _ids: &[u64], _kind: Option<&str>) -> String {
-        String::new()
+    fn replicas_in_quorum(&self) -> usize {
+        1
     }
+}
 
-    fn describe(&self, _id: u64, _description: &Description) {}
-
-    fn client_kill(&self, _filter: &KillFilter) -> usize {
-        0
+impl ServerConfig for SimHost<'_> {
+    fn redirect(&self) -> Redirect {
+        Redirect::Auto
     }
 
     fn config_get(&self, _patterns: &[Bytes]) -> Vec<(String, String)> {
         Vec::new()
     }
 
-    fn config_set(&self, name: &str, _value: &[u8]) -> Result<(), String> {
-        Err(format!("{name} cannot be set in a simulation"))
+    fn config_set(&self, changes: &[(String, Bytes)]) -> Result<(), String> {
+        match changes {
+            [(name, _)] => Err(format!("{name} cannot be set in a simulation")),
+            _ => Err("settings cannot be changed in a simulation".to_owned()),
+        }
+    }
+}
+
+impl AccessControl for SimHost<'_> {
+    fn authenticate(&self, _user: &[u8], _password: &[u8]) -> Option<bool> {
+        None
+    }
+}
+
+impl ClientRegistry for SimHost<'_> {
+    fn update_client(&self, _id: u64, _description: &Description) {}
+
+    fn client_list(&self, _ids: &[u64], _kind: Option<&str>) -> String {
+        String::new()
     }
 
-    fn now(&self) -> Instant {
-        self.now
-    }
-
-    fn replicas_in_quorum(&self) -> usize {
-        1
-    }
-
-    fn slow_commands(&self) -> u64 {
+    fn client_kill(&self, _filter: &KillFilter) -> usize {
         0
+    }
+}
+
+impl PubSub for SimHost<'_> {}
+
+impl Monitoring for SimHost<'_> {}
+
+impl Telemetry for SimHost<'_> {
+    fn info(&self, _mode: RedisMode, _sections: &[String]) -> String {
+        String::new()
     }
 }

@@ -4,7 +4,7 @@
 
 use std::sync::PoisonError;
 
-use kontiki_replica::Host;
+use kontiki_replica::host::Topology;
 
 use super::setting::{Effect, Form, Setting};
 use crate::shared::Shared;

@@ -14,40 +14,8 @@ use kontiki_kv::Reply;
 use kontiki_kv::table::{CommandId, Entry, Flag};
 use kontiki_types::Instant;
 
-use crate::connection::{CommandState, Connection, Description, Host, Item, Step};
-
-/// The statistics of an answered command.
-#[derive(Clone, Copy, Debug)]
-pub struct Call<'a> {
-    /// The command, or `None` if it is unknown.
-    pub command: Option<CommandId>,
-    /// The latency in microseconds.
-    pub micros: u64,
-    /// The error reply, if any.
-    pub error: Option<&'a [u8]>,
-    /// Whether the command was rejected before execution.
-    pub is_rejected: bool,
-}
-
-/// A slow log entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlowCall {
-    /// The latency in microseconds.
-    pub micros: u64,
-    /// The arguments, truncated to [`ARGUMENTS_MAX`] of [`ARGUMENT_BYTES_MAX`] bytes each, with
-    /// markers for what was omitted.
-    pub args: Vec<Bytes>,
-    /// The connection's id.
-    pub connection: u64,
-    /// The connection's name.
-    pub name: String,
-}
-
-/// The maximum number of arguments in a slow log entry.
-pub const ARGUMENTS_MAX: usize = 32;
-
-/// The maximum bytes per argument in a slow log entry.
-pub const ARGUMENT_BYTES_MAX: usize = 128;
+use crate::connection::{CommandState, Connection, Item, Step};
+use crate::host::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Description, Host, SlowCall};
 
 /// Bytes of arguments that a connection retains for its commands in flight. Beyond it, only each
 /// command's name and argument count are kept.
@@ -202,7 +170,7 @@ impl Connection {
                 _ => None,
             };
             let is_rejected = noted.is_rejected || error.is_some_and(is_refusal);
-            host.called(&Call { command, micros, error, is_rejected })
+            host.record_call(&Call { command, micros, error, is_rejected })
         };
         // Each command in a transaction is charged the latency of the whole transaction.
         if let Some(Reply::Array(replies)) = reply {
@@ -211,7 +179,7 @@ impl Connection {
             }
         }
         if call(noted.command, reply) {
-            host.was_slow(SlowCall {
+            host.record_slow_call(SlowCall {
                 micros,
                 args: self.account.arguments.read(noted.arguments),
                 connection: self.id,

@@ -18,7 +18,7 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::{Cost, Parsed, Read, Write};
 
 use super::order::{InFlight, OrderScope};
-use crate::connection::{Answer, Failure};
+use crate::types::{Answer, Failure};
 
 /// Reply size above which subsequent reads wait instead of being logged.
 const SMALL_BYTES: usize = 4 << 10;

@@ -11,28 +11,9 @@ use kontiki_kv::command::{Parsed, Write, no_writes};
 use kontiki_kv::table::{self, Entry, Flag};
 use kontiki_types::Instant;
 
-use crate::connection::{Connection, Host, parse_bounded};
+use crate::connection::{Connection, parse_bounded};
+use crate::host::{Host, Pause};
 use crate::types::{Answer, Ask, FIRST_GROUP, Request, Target};
-
-/// A pause of all clients of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pause {
-    /// The time at which the pause expires.
-    pub until: Instant,
-    /// Whether only commands that may write are paused.
-    pub only_writes: bool,
-}
-
-impl Pause {
-    /// Combines two pauses into one with the later end and the stricter mode.
-    #[must_use]
-    pub fn and(self, other: Self) -> Self {
-        Self {
-            until: self.until.max(other.until),
-            only_writes: self.only_writes && other.only_writes,
-        }
-    }
-}
 
 /// A paused command.
 #[derive(Debug)]
@@ -100,7 +81,7 @@ impl Connection {
                 Some(slot) => slot,
                 None => call.slot().unwrap_or_else(|| call.home_slot()),
             };
-            let to = match host.atlas().is_sharded() {
+            let to = match host.routing_table().is_sharded() {
                 true => Target::Slot(slot),
                 false => Target::Group(FIRST_GROUP),
             };

@@ -5,9 +5,9 @@
 
 use bytes::{Bytes, BytesMut};
 use kontiki_kv::Reply;
-use kontiki_resp::Encoder;
+use kontiki_resp::{Encoder, Protocol};
 
-use super::encode::{self, Protocol};
+use super::encode;
 
 /// The argument of `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,8 @@ use kontiki_kv::{Proposal, Reply, WriteRequest};
 use kontiki_types::{LogTime, Seq, Slot};
 
 use super::order::OrderScope;
-use crate::connection::{Connection, Host, error};
+use crate::connection::{Connection, error};
+use crate::host::Host;
 use crate::types::{RETENTION_MILLIS, SessionWrite, Target};
 
 impl Connection {

@@ -15,67 +15,14 @@ use kontiki_kv::command::{Parsed, Read, Spread, scripts};
 use kontiki_types::{GroupId, NodeId, SLOTS, Slot, key_in};
 
 use super::scatter_gather::Parts;
-use crate::connection::redis::mode::RedisMode;
 use crate::connection::redis::slot_map;
 use crate::connection::txn::multi::Watched;
 use crate::connection::txn::snapshot_read::SnapshotRead;
 use crate::connection::txn::two_phase_commit::CrossGroupTxn;
-use crate::connection::{Connection, HeldCommand, Host, Step, error};
+use crate::connection::{Connection, HeldCommand, Step, error};
+use crate::host::{CrossSlot, Host, Redirect, RedisMode};
 use crate::routing_table::RoutingTable;
 use crate::types::{FIRST_GROUP, Target};
-
-/// The policy for which clients get `MOVED`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Redirect {
-    /// Clients that have requested the slot map, if the store is sharded.
-    #[default]
-    Auto,
-    /// Every client, as in Redis Cluster.
-    Always,
-    /// No client. Every command is forwarded.
-    Never,
-}
-
-impl Redirect {
-    /// Returns the name used in the configuration.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Auto => "auto",
-            Self::Always => "always",
-            Self::Never => "never",
-        }
-    }
-
-    /// Parses a name.
-    pub fn named(name: &str) -> Option<Self> {
-        [Self::Auto, Self::Always, Self::Never].into_iter().find(|one| one.name() == name)
-    }
-}
-
-/// The policy for cross-slot commands and transactions in a sharded store.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum CrossSlot {
-    /// They are executed atomically.
-    #[default]
-    Allow,
-    /// Those that must be atomic fail with `CROSSSLOT`, as in Redis Cluster.
-    Refuse,
-}
-
-impl CrossSlot {
-    /// Returns the name used in the configuration.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Allow => "allow",
-            Self::Refuse => "refuse",
-        }
-    }
-
-    /// Parses a name.
-    pub fn named(name: &str) -> Option<Self> {
-        [Self::Allow, Self::Refuse].into_iter().find(|one| one.name() == name)
-    }
-}
 
 /// A connection's Redis Cluster state, which determines its redirects.
 #[derive(Debug, Default)]
@@ -98,7 +45,7 @@ pub(crate) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the
 impl Connection {
     /// Routes a data command.
     pub(crate) fn route(&mut self, command: Parsed, host: &dyn Host) -> Step {
-        let routing = host.atlas();
+        let routing = host.routing_table();
         let command = match routing.admit(command) {
             Ok(command) => command,
             Err(refusal) => return Step::Reply(refusal),
@@ -197,7 +144,7 @@ impl Connection {
 
     /// Routes an `EXEC`.
     pub(crate) fn route_exec(&mut self, commands: Vec<Parsed>, host: &dyn Host) -> Step {
-        let routing = host.atlas();
+        let routing = host.routing_table();
         let is_asking = std::mem::take(&mut self.cluster_state.is_asking);
         let mut slots = self.watched.keys().map(|key| Slot::of(key)).collect::<Vec<_>>();
         for command in &commands {
@@ -259,7 +206,7 @@ impl Connection {
             return Step::Reply(refusal);
         }
         let keys: Vec<Bytes> = keys.iter().map(|key| key_in(self.database, key).into()).collect();
-        let routing = host.atlas();
+        let routing = host.routing_table();
         let is_asking = std::mem::take(&mut self.cluster_state.is_asking);
         let mut slots = keys.iter().map(|key| Slot::of(key));
         let first = slots.next().unwrap_or_default();
@@ -340,7 +287,7 @@ impl Connection {
     /// Returns the number of followers guaranteed to hold every write of this connection: the
     /// minimum over the groups that it has written to.
     pub(crate) fn replicas(&self, host: &dyn Host) -> usize {
-        let routing = host.atlas();
+        let routing = host.routing_table();
         let Some(known) = &routing.configuration else { return host.replicas_in_quorum() };
         let of = |group: &GroupId| routing.groups.get(group).map(|place| place.nodes.len() / 2);
         let least = if self.written.is_empty() {

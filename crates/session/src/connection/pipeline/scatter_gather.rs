@@ -18,7 +18,8 @@ use kontiki_types::{GroupId, NodeId, Seq, Slot};
 use super::order::OrderScope;
 use super::route::first_led;
 use crate::connection::txn::two_phase_commit::ASKED_MAX;
-use crate::connection::{CommandState, Connection, Host, error};
+use crate::connection::{CommandState, Connection, error};
+use crate::host::Host;
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, Ask, Request, Target};
 
@@ -489,7 +490,7 @@ impl Connection {
                     }
                     Err(refusal) => {
                         parts.answered(place);
-                        parts.on_reply(place, refusal, &host.atlas());
+                        parts.on_reply(place, refusal, &host.routing_table());
                         continue;
                     }
                 },
@@ -524,7 +525,7 @@ impl Connection {
             self.sequence.answered(seq);
         }
         match answer {
-            Answer::Reply(reply) => parts.on_reply(place, reply, &host.atlas()),
+            Answer::Reply(reply) => parts.on_reply(place, reply, &host.routing_table()),
             Answer::Failed(why) => parts.failed(why.line().as_bytes(), !why.was_not_applied()),
         }
     }

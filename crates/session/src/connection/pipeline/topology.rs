@@ -7,7 +7,8 @@ use kontiki_kv::Reply;
 use kontiki_kv::table::Entry;
 use kontiki_types::Instant;
 
-use crate::connection::{Connection, Host, error};
+use crate::connection::{Connection, error};
+use crate::host::Host;
 use crate::types::Failure;
 
 impl Connection {

@@ -13,11 +13,11 @@ use bytes::{Bytes, BytesMut};
 use kontiki_kv::Reply;
 use kontiki_kv::command::{glob, wrong_subcommand};
 use kontiki_kv::table::Entry;
-use kontiki_resp::Encoder;
+use kontiki_resp::{Encoder, Protocol};
 
-use crate::connection::pipeline::encode::Protocol;
 use crate::connection::redis::local::lower;
-use crate::connection::{CommandState, Connection, Host, Item, Step, error};
+use crate::connection::{CommandState, Connection, Item, Step, error};
+use crate::host::Host;
 use crate::subscriptions::{Heard, Message, Subscriptions, Topic};
 
 /// An action that runs once all earlier commands of the connection are answered.
@@ -178,18 +178,18 @@ impl Connection {
                 CommandState::Ready(Reply::Integer(host.publish(message) as i64))
             }
             DeferredAction::Monitor => {
-                host.monitor(self.id, true);
-                host.describe(self.id, &self.description);
+                host.set_monitor(self.id, true);
+                host.update_client(self.id, &self.description);
                 CommandState::Ready(Reply::Ok)
             }
             DeferredAction::Reset => {
-                host.subscriptions(&mut |all| all.leave(self.id));
+                host.with_subscriptions(&mut |all| all.leave(self.id));
                 CommandState::Ready(Reply::Simple("RESET"))
             }
             DeferredAction::Change(changes) => {
                 // Confirmations are pushes, which `CLIENT REPLY OFF` does not suppress.
                 *silent = false;
-                host.subscriptions(&mut |all| {
+                host.with_subscriptions(&mut |all| {
                     for Change { topic, subscribes, name, .. } in &changes {
                         name.iter().for_each(|name| all.set(self.id, *topic, name, *subscribes));
                     }
@@ -307,6 +307,6 @@ pub(crate) fn pubsub(args: &[Bytes], host: &dyn Host) -> Reply {
         _ => wrong_subcommand("pubsub", &args[1]),
     };
     let mut reply = Reply::Nil;
-    host.subscriptions(&mut |all| reply = ask(all));
+    host.with_subscriptions(&mut |all| reply = ask(all));
     reply
 }

@@ -13,7 +13,8 @@ use kontiki_kv::table::{self, Flag};
 use kontiki_types::split_key;
 
 use crate::connection::redis::local::{integer, lower, text};
-use crate::connection::{Connection, Host, Item, error};
+use crate::connection::{Connection, Item, error};
+use crate::host::Host;
 use crate::tracking::{Tracking, TrackingOptions};
 
 /// A connection's client-side caching state.
@@ -115,12 +116,12 @@ impl Connection {
         let prefixes = is_broadcast.then(|| joined(known, asked.prefixes)).transpose()?;
         let options =
             TrackingOptions { redirect: asked.redirect, prefixes, skips_own: asked.skips_own };
-        host.tracking(&mut |all| {
+        host.with_tracking(&mut |all| {
             all.begin(self.id, options.clone());
             Vec::new()
         });
         self.description.tracking = Some((options.redirect, is_broadcast));
-        host.describe(self.id, &self.description);
+        host.update_client(self.id, &self.description);
         self.caching.options = Some(options);
         self.caching.choice = match (named, others) {
             (true, _) => Choice::Named,
@@ -134,8 +135,8 @@ impl Connection {
         if self.caching.options.is_some() {
             self.caching = Caching::default();
             self.description.tracking = None;
-            host.describe(self.id, &self.description);
-            host.tracking(&mut |all| {
+            host.update_client(self.id, &self.description);
+            host.with_tracking(&mut |all| {
                 all.end(self.id);
                 Vec::new()
             });
@@ -178,7 +179,7 @@ impl Connection {
     pub(crate) fn tracking_info(&self, host: &dyn Host) -> Reply {
         let Caching { options, choice, is_exception, .. } = &self.caching;
         let mut is_broken = false;
-        host.tracking(&mut |all| {
+        host.with_tracking(&mut |all| {
             is_broken = all.is_broken(self.id);
             Vec::new()
         });
@@ -228,11 +229,11 @@ impl Connection {
 
     /// Adds the current command's keys to the tracking table, before they are read.
     pub(crate) fn track_reads(&self, host: &dyn Host) {
-        let keys = self.caching.keys.iter().filter(|key| host.sees_changes(key));
+        let keys = self.caching.keys.iter().filter(|key| host.observes_key(key));
         let keys: Vec<&Bytes> = keys.collect();
         if !keys.is_empty() {
             let note = |key: &&Bytes, all: &mut Tracking| all.note(self.id, key, self.next_ticket);
-            host.tracking(&mut |all| keys.iter().flat_map(|key| note(key, all)).collect());
+            host.with_tracking(&mut |all| keys.iter().flat_map(|key| note(key, all)).collect());
         }
     }
 
@@ -247,7 +248,7 @@ impl Connection {
     /// issued.
     pub(crate) fn invalidate_if_stale(&self, item: &Item, host: &dyn Host) {
         if !item.read.is_empty() {
-            host.tracking(&mut |all| all.gone(self.id, &item.read, item.ticket));
+            host.with_tracking(&mut |all| all.gone(self.id, &item.read, item.ticket));
         }
     }
 }

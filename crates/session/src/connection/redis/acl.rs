@@ -1,6 +1,6 @@
 //! `ACL` commands and authentication.
 //!
-//! Users are stored in a system key, and each node caches them ([`Host::users`]). A command that
+//! Users are stored in a system key, and each node caches them (`AccessControl::users`). A command that
 //! needs the current users, such as `AUTH`, reads them first, and the answer to a change includes
 //! them too. A change thus takes effect immediately on the node that made it, and on other nodes as
 //! soon as they are notified.
@@ -16,23 +16,9 @@ use kontiki_types::Seq;
 
 use super::local::{integer, lower, text};
 use crate::connection::pipeline::order::OrderScope;
-use crate::connection::{CommandState, Connection, HeldCommand, Host, Step, error, reply_of};
+use crate::connection::{CommandState, Connection, HeldCommand, Step, error, reply_of};
+use crate::host::{Host, Refused};
 use crate::types::{Answer, Ask, FIRST_GROUP, Target};
-
-/// An ACL log entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
-    /// The reason: `command`, `key`, `channel` or `auth`.
-    pub reason: &'static str,
-    /// The context: `toplevel` or `multi`.
-    pub context: &'static str,
-    /// The command, key or channel.
-    pub object: Bytes,
-    /// The user.
-    pub user: Bytes,
-    /// The connection's id.
-    pub connection: u64,
-}
 
 /// A command that must read or modify the stored users first.
 #[derive(Debug)]
@@ -45,7 +31,7 @@ pub(crate) struct UsersCommand {
 #[derive(Debug)]
 pub(crate) struct AwaitingUsers {
     args: Vec<Bytes>,
-    /// [`Host::users_version`] when the request was sent.
+    /// `AccessControl::users_version` when the request was sent.
     cached: u64,
 }
 
@@ -53,7 +39,7 @@ pub(crate) struct AwaitingUsers {
 #[derive(Debug)]
 pub(crate) struct Login {
     user: Arc<User>,
-    /// [`Host::users_version`] before the user was last looked up; `None` until the first command.
+    /// `AccessControl::users_version` before the user was last looked up; `None` until the first command.
     version: Option<u64>,
 }
 
@@ -65,8 +51,8 @@ impl Connection {
         host: &dyn Host,
     ) -> Result<(CommandState, Target, Ask), Reply> {
         let UsersCommand { args, ask } = about;
-        let ask = host.atlas().admit(ask)?;
-        let to = match host.atlas().is_sharded() {
+        let ask = host.routing_table().admit(ask)?;
+        let to = match host.routing_table().is_sharded() {
             true => Target::Slot(ask.slot().unwrap_or_default()),
             false => Target::Group(FIRST_GROUP),
         };
@@ -115,7 +101,7 @@ impl Connection {
             if users.version <= host.users().version {
                 host.replace_users(users.clone(), *cached);
             }
-            host.keep_users(users, changes.is_some());
+            host.update_users(users, changes.is_some());
         }
         if changes.is_some() {
             return reply;
@@ -144,7 +130,7 @@ impl Connection {
         self.login = user.map(|user| Login { user, version: None });
         if is_other {
             self.description.user = name;
-            host.describe(self.id, &self.description);
+            host.update_client(self.id, &self.description);
         }
     }
 
@@ -212,7 +198,7 @@ impl Connection {
 
     fn was_refused(&self, (reason, object, user): (&'static str, Bytes, Bytes), host: &dyn Host) {
         let context = if self.transaction.is_some() { "multi" } else { "toplevel" };
-        host.was_refused(Refused { reason, context, object, user, connection: self.id });
+        host.log_denial(Refused { reason, context, object, user, connection: self.id });
     }
 
     /// Attaches the user's ACL rules to a command, so that its scripts are restricted by them.
@@ -269,7 +255,7 @@ impl Connection {
             }
             ("dryrun", Some(user)) => dry_run(user, &args[3..], host),
             ("genpass", bits) => generated(bits, host),
-            ("log", _) => host.refusals(args),
+            ("log", _) => host.acl_log(args),
             ("load" | "save", _) => Reply::Ok,
             _ => Reply::Bulk(Bytes::copy_from_slice(self.name())),
         }
@@ -353,7 +339,7 @@ fn generated(bits: Option<&Bytes>, host: &dyn Host) -> Reply {
         ));
     }
     let digits = (bits as usize).div_ceil(4);
-    let numbers = (0..digits.div_ceil(16)).map(|_| Some(format!("{:016x}", host.secret()?)));
+    let numbers = (0..digits.div_ceil(16)).map(|_| Some(format!("{:016x}", host.secure_random()?)));
     match numbers.collect::<Option<String>>() {
         Some(numbers) => bulk(&numbers[..digits]),
         None => error("ERR the system has no random numbers"),

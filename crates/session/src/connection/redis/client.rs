@@ -6,9 +6,9 @@ use kontiki_kv::command::wrong_subcommand;
 use kontiki_types::Instant;
 
 use super::local::{integer, lower, text};
-use crate::connection::pipeline::pause::Pause;
 use crate::connection::pipeline::reply_mode::Switch;
-use crate::connection::{Connection, Host, KillFilter, Step, error};
+use crate::connection::{Connection, Step, error};
+use crate::host::{Host, KillFilter, Pause};
 
 /// Returns the size of a command in RESP.
 fn request_bytes(args: &[Bytes]) -> usize {
@@ -33,7 +33,7 @@ impl Connection {
             ("setname", [name]) => match attribute(name) {
                 Some(name) => {
                     self.description.name = name;
-                    host.describe(self.id, &self.description);
+                    host.update_client(self.id, &self.description);
                     Reply::Ok
                 }
                 None => bad_name(),
@@ -56,7 +56,7 @@ impl Connection {
             ("no-evict", [switch]) => match lower(switch).as_str() {
                 word @ ("on" | "off") => {
                     self.description.is_kept = word == "on";
-                    host.describe(self.id, &self.description);
+                    host.update_client(self.id, &self.description);
                     Reply::Ok
                 }
                 _ => error("ERR syntax error"),
@@ -86,7 +86,7 @@ impl Connection {
     fn describe(&mut self, args: &[Bytes], host: &dyn Host) {
         self.description.argument_bytes = args.iter().map(Bytes::len).sum();
         self.description.request_bytes = request_bytes(args);
-        host.describe(self.id, &self.description);
+        host.update_client(self.id, &self.description);
         (self.description.argument_bytes, self.description.request_bytes) = (0, 0);
     }
 
@@ -103,7 +103,7 @@ impl Connection {
             "lib-ver" => self.description.library_version = value,
             _ => return error(&format!("ERR Unrecognized option '{what}'")),
         }
-        host.describe(self.id, &self.description);
+        host.update_client(self.id, &self.description);
         Reply::Ok
     }
 

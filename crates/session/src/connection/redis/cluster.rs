@@ -8,7 +8,8 @@ use kontiki_types::Slot;
 use super::local;
 use super::slot_map::{self, Map};
 use crate::connection::pipeline::scatter_gather::Parts;
-use crate::connection::{Connection, HeldCommand, Host, Step, error};
+use crate::connection::{Connection, HeldCommand, Step, error};
+use crate::host::Host;
 use crate::routing_table::RoutingTable;
 use crate::types::{FIRST_GROUP, Target};
 
@@ -20,16 +21,16 @@ impl Connection {
             ("slots", []) => return self.map(Map::Slots),
             ("shards", []) => return self.map(Map::Shards),
             ("nodes", []) => return self.map(Map::Nodes),
-            ("info", []) => Reply::Verbatim(slot_map::info(&host.atlas()).into()),
+            ("info", []) => Reply::Verbatim(slot_map::info(&host.routing_table()).into()),
             // Each node is reported as its own shard, whichever groups it replicates.
-            ("myid" | "myshardid", []) => match host.atlas().nodes.get(&me) {
+            ("myid" | "myshardid", []) => match host.routing_table().nodes.get(&me) {
                 Some((info, _)) => Reply::Bulk(slot_map::node_name(info).into()),
                 None => error("CLUSTERDOWN this node does not know itself yet"),
             },
             ("keyslot", [key]) => Reply::Integer(i64::from(Slot::of(key).get())),
             ("countkeysinslot", [slot]) => match number_of_slot(slot) {
                 Ok(slot) => {
-                    let to = target(&host.atlas(), slot);
+                    let to = target(&host.routing_table(), slot);
                     return Step::Hold(HeldCommand::Parts(Box::new(Parts::count(slot, to))));
                 }
                 Err(reply) => reply,
@@ -37,7 +38,7 @@ impl Connection {
             ("getkeysinslot", [slot, count]) => match (number_of_slot(slot), local::integer(count))
             {
                 (Ok(slot), Some(count @ 0..)) => {
-                    let to = target(&host.atlas(), slot);
+                    let to = target(&host.routing_table(), slot);
                     let parts = Parts::keys(slot, count.cast_unsigned(), to);
                     return Step::Hold(HeldCommand::Parts(Box::new(parts)));
                 }
@@ -45,8 +46,10 @@ impl Connection {
                 (Ok(_), None) => error("ERR value is not an integer or out of range"),
                 (Err(reply), _) => reply,
             },
-            ("links", []) => slot_map::links(&host.atlas(), me),
-            ("replicas" | "slaves", [name]) => slot_map::replicas(&host.atlas(), name, self.port),
+            ("links", []) => slot_map::links(&host.routing_table(), me),
+            ("replicas" | "slaves", [name]) => {
+                slot_map::replicas(&host.routing_table(), name, self.port)
+            }
             (
                 "slots" | "shards" | "nodes" | "info" | "myid" | "myshardid" | "keyslot"
                 | "countkeysinslot" | "getkeysinslot" | "links" | "replicas" | "slaves" | "help",
@@ -78,7 +81,7 @@ impl Connection {
     pub(crate) fn set_readonly(&mut self, is_readonly: bool, host: &dyn Host) {
         self.cluster_state.is_readonly = is_readonly;
         self.description.is_readonly = is_readonly;
-        host.describe(self.id, &self.description);
+        host.update_client(self.id, &self.description);
     }
 }
 

@@ -3,15 +3,16 @@
 use bytes::Bytes;
 use kontiki_kv::command::{users, wrong_arity};
 use kontiki_kv::{Reply, table};
+use kontiki_resp::Protocol;
 use kontiki_types::DATABASES;
 
 use super::acl::asks_for_users;
 use super::client::{attribute, bad_name};
 use super::mode;
-use crate::connection::pipeline::encode::Protocol;
 use crate::connection::pipeline::route::ClusterState;
 use crate::connection::pubsub::subscriber::{DeferredAction, Subscribed, pubsub};
-use crate::connection::{Connection, HeldCommand, Host, Step, error};
+use crate::connection::{Connection, HeldCommand, Step, error};
+use crate::host::Host;
 use crate::subscriptions::Topic;
 
 impl Connection {
@@ -70,9 +71,9 @@ impl Connection {
             "config" => config(args, host),
             "info" => {
                 let sections: Vec<String> = args[1..].iter().map(|arg| lower(arg)).collect();
-                Reply::Verbatim(host.info_as(self.reported_mode(host), &sections).into())
+                Reply::Verbatim(host.info(self.reported_mode(host), &sections).into())
             }
-            "latency" | "slowlog" => host.slow_events(args),
+            "latency" | "slowlog" => host.latency_command(args),
             "memory" => memory(&args[1]),
             "module" => Reply::Array(Vec::new()),
             "role" => {
@@ -218,7 +219,7 @@ impl Connection {
         if let Some(name) = name {
             self.description.name = name;
         }
-        host.describe(self.id, &self.description);
+        host.update_client(self.id, &self.description);
         let bulk = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));
         Reply::Map(vec![
             (bulk("server"), bulk("redis")),
@@ -246,11 +247,11 @@ impl Connection {
         self.description.is_readonly = false;
         self.description.is_kept = false;
         if std::mem::take(&mut self.description.is_monitor) {
-            host.monitor(self.id, false);
+            host.set_monitor(self.id, false);
         }
         self.database = 0;
         self.description.database = 0;
-        host.describe(self.id, &self.description);
+        host.update_client(self.id, &self.description);
         Step::Turn(DeferredAction::Reset)
     }
 }
@@ -272,7 +273,7 @@ fn config(args: &[Bytes], host: &dyn Host) -> Reply {
                 let [name, value] = pair else { return error("ERR syntax error") };
                 changes.push((lower(name), value.clone()));
             }
-            match host.config_change(&changes) {
+            match host.config_set(&changes) {
                 Ok(()) => Reply::Ok,
                 Err(reason) => error(&format!("ERR {reason}")),
             }

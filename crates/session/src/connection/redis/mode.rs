@@ -11,36 +11,8 @@
 use kontiki_kv::Reply;
 use kontiki_types::NodeId;
 
-use crate::connection::pipeline::route::Redirect;
-use crate::connection::{Connection, Host, error};
-
-/// The kind of Redis server that a node presents to its clients.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum RedisMode {
-    /// A standalone Redis for plain clients, and a Redis Cluster for cluster clients.
-    #[default]
-    Auto,
-    /// A standalone Redis for every client: `CLUSTER` is refused.
-    Standalone,
-    /// A Redis Cluster for every client.
-    Cluster,
-}
-
-impl RedisMode {
-    /// Returns the name used in the configuration, in `INFO` and in `HELLO`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Auto => "auto",
-            Self::Standalone => "standalone",
-            Self::Cluster => "cluster",
-        }
-    }
-
-    /// Parses a name.
-    pub fn named(name: &str) -> Option<Self> {
-        [Self::Auto, Self::Standalone, Self::Cluster].into_iter().find(|mode| mode.name() == name)
-    }
-}
+use crate::connection::{Connection, error};
+use crate::host::{AsHost, Host, Redirect, RedisMode};
 
 impl Connection {
     /// Marks the connection as accepted on a cluster port.
@@ -51,7 +23,8 @@ impl Connection {
 
     /// Returns whether this is a data connection of a cluster library, which never gets `MOVED`: it
     /// came through the cluster port and has not requested the slot map itself.
-    pub fn is_of_cluster_library(&mut self, host: &dyn Host) -> bool {
+    pub fn is_of_cluster_library(&mut self, host: &(impl AsHost + ?Sized)) -> bool {
+        let host = host.as_host();
         self.is_on_cluster_port
             && !self.cluster_state.has_asked
             && host.redis_mode() == RedisMode::Auto
@@ -66,7 +39,9 @@ impl Connection {
     /// Returns the mode that `INFO` and `HELLO` report to this client; never [`RedisMode::Auto`].
     pub(crate) fn reported_mode(&self, host: &dyn Host) -> RedisMode {
         match host.redis_mode() {
-            RedisMode::Auto if host.atlas().is_sharded() && self.is_cluster_client(host) => {
+            RedisMode::Auto
+                if host.routing_table().is_sharded() && self.is_cluster_client(host) =>
+            {
                 RedisMode::Cluster
             }
             RedisMode::Auto => RedisMode::Standalone,
@@ -77,7 +52,7 @@ impl Connection {
     fn is_cluster_client(&self, host: &dyn Host) -> bool {
         // A client that was given the cluster port sends its per-node commands there, not here.
         let has_cluster_port = || {
-            let routing = host.atlas();
+            let routing = host.routing_table();
             routing.nodes.get(&host.node_id()).is_some_and(|(me, _)| self.port.has_cluster_port(me))
         };
         match host.redis_mode() {

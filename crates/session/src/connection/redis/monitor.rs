@@ -11,7 +11,8 @@ use kontiki_kv::table::{Entry, Flag};
 
 use crate::connection::pipeline::accounting::without_secrets;
 use crate::connection::pubsub::subscriber::DeferredAction;
-use crate::connection::{CommandState, Connection, Host, Item, Step};
+use crate::connection::{CommandState, Connection, Item, Step};
+use crate::host::Host;
 
 /// A command formatted for monitors.
 #[derive(Debug)]
@@ -71,7 +72,7 @@ impl Connection {
         match &mut self.transaction {
             Some(transaction) if entry.name != "multi" => transaction.seen.push(seen),
             _ if entry.name == "exec" => self.seen.push(seen),
-            _ => host.show(self.id, seen.database, &seen.words),
+            _ => host.feed_monitors(self.id, seen.database, &seen.words),
         }
     }
 
@@ -80,7 +81,7 @@ impl Connection {
         let is_executed = matches!(&item.state, CommandState::Ready(Reply::Array(_)));
         let begin = if is_executed { 0 } else { item.seen.len().saturating_sub(1) };
         for MonitorLine { database, words } in &item.seen[begin..] {
-            host.show(self.id, *database, words);
+            host.feed_monitors(self.id, *database, words);
         }
     }
 }

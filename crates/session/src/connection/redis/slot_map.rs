@@ -11,9 +11,10 @@ use std::fmt::Write;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_kv::Reply;
+use kontiki_resp::Protocol;
 use kontiki_types::{GroupId, NodeId, SLOTS, Slot};
 
-use crate::connection::pipeline::encode::{self, Protocol};
+use crate::connection::pipeline::encode;
 use crate::routing_table::RoutingTable;
 use crate::types::{FIRST_GROUP, NodeInfo};
 

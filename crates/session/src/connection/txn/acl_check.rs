@@ -12,7 +12,8 @@ use kontiki_kv::command::users::{self, Denied, User};
 use kontiki_kv::command::{Parsed, Read};
 use kontiki_kv::{Reply, table};
 
-use crate::connection::{Connection, Host, error};
+use crate::connection::{Connection, Item, error};
+use crate::host::Host;
 
 /// The arguments of the queued commands, packed, since rules apply to arguments and not to parsed
 /// commands.

@@ -18,7 +18,8 @@ use crate::connection::pipeline::reply_mode::Switch;
 use crate::connection::pubsub::subscriber::DeferredAction;
 use crate::connection::redis::monitor::MonitorLine;
 use crate::connection::redis::slot_map;
-use crate::connection::{Connection, HeldCommand, Host, Step, error, parse_bounded};
+use crate::connection::{Connection, HeldCommand, Item, Step, error, parse_bounded};
+use crate::host::Host;
 use crate::types::Failure;
 
 /// Maximum number of commands in a transaction.
@@ -154,7 +155,7 @@ impl Connection {
         if name.ends_with("subscribe") {
             return self.reject(error("ERR Command not allowed inside a transaction"));
         }
-        if entry.is(Flag::Denyoom) && host.is_full() {
+        if entry.is(Flag::Denyoom) && host.is_out_of_memory() {
             return self.reject(error(Failure::OutOfMemory.line()));
         }
         let command = match entry.is_local() {
@@ -163,7 +164,7 @@ impl Connection {
                 let answer = |reply| Parsed::Read(Read::Answer(reply));
                 let command = parse_bounded(self.database, args, host).unwrap_or_else(answer);
                 let command = self.as_user(command);
-                match host.atlas().admit(command) {
+                match host.routing_table().admit(command) {
                     Ok(command) => Some(command),
                     Err(refusal) => return self.reject(refusal),
                 }
@@ -171,7 +172,8 @@ impl Connection {
         };
         let slot =
             command.as_ref().and_then(Parsed::slot).filter(|_| !self.cluster_state.is_asking);
-        let elsewhere = slot.and_then(|slot| self.redirection(slot, false, &host.atlas(), host));
+        let elsewhere =
+            slot.and_then(|slot| self.redirection(slot, false, &host.routing_table(), host));
         if let Some(elsewhere) = elsewhere {
             return self.reject(elsewhere);
         }
@@ -318,7 +320,9 @@ impl Connection {
         }
         match self.local(name, args, host) {
             Step::Reply(reply) => reply,
-            Step::Map(map) => slot_map::reply(map, &host.atlas(), (host.node_id(), self.port)),
+            Step::Map(map) => {
+                slot_map::reply(map, &host.routing_table(), (host.node_id(), self.port))
+            }
             Step::Hold(HeldCommand::Wait(replicas)) => Reply::Integer(replicas),
             Step::Turn(DeferredAction::Publish(message)) => {
                 self.messages.push((place, message));

@@ -11,7 +11,8 @@ use kontiki_types::{ClientId, Slot};
 
 use super::two_phase_commit::CrossGroupTxn;
 use crate::connection::pipeline::route::is_whole_keyspace;
-use crate::connection::{CommandState, Connection, ConnectionLimits, Host, error, parse_by};
+use crate::connection::{CommandState, Connection, ConnectionLimits, error, parse_by};
+use crate::host::AsHost;
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, FIRST_GROUP, Failure, Request, Target};
 
@@ -21,14 +22,19 @@ use crate::types::{Answer, FIRST_GROUP, Failure, Request, Target};
 /// # Errors
 /// Returns the error reply for an invalid command, a script, or a command that does not operate on
 /// keys.
-pub fn native_command(choice: u64, args: &[Bytes], host: &dyn Host) -> Result<Parsed, Reply> {
+pub fn native_command(
+    choice: u64,
+    args: &[Bytes],
+    host: &(impl AsHost + ?Sized),
+) -> Result<Parsed, Reply> {
+    let host = host.as_host();
     let entry = table::resolve(args)?;
     if entry.is_local() || entry.group == Group::Scripting {
         return Err(error(
             "ERR only Redis clients can use this command; native clients have those on keys",
         ));
     }
-    let (command, routing) = (parse_by(choice, 0, args, host)?, host.atlas());
+    let (command, routing) = (parse_by(choice, 0, args, host)?, host.routing_table());
     if routing.is_sharded() && is_whole_keyspace(&command) {
         return Err(error(
             "ERR in a store of several groups only Redis clients can use this command",
@@ -71,9 +77,10 @@ impl StampedWrite {
         session: ClientId,
         (write, stamp): (Write, RequestId),
         limits: ConnectionLimits,
-        host: &dyn Host,
+        host: &(impl AsHost + ?Sized),
         requests: &mut Vec<Request>,
     ) -> Self {
+        let host = host.as_host();
         let mut connection = Connection::new(0, session, true, limits);
         let txn = Box::new(CrossGroupTxn::of_stamped(write, stamp));
         let state = connection.begin_txn(txn, host, requests);
@@ -85,9 +92,10 @@ impl StampedWrite {
         &mut self,
         ticket: u64,
         answer: Answer,
-        host: &dyn Host,
+        host: &(impl AsHost + ?Sized),
         requests: &mut Vec<Request>,
     ) {
+        let host = host.as_host();
         let state = std::mem::replace(&mut self.state, CommandState::Ready(Reply::Nil));
         self.state = match state {
             CommandState::Joint(txn) => {

@@ -8,7 +8,8 @@ use kontiki_types::Seq;
 
 use super::two_phase_commit::CrossGroupTxn;
 use crate::connection::pipeline::order::OrderScope;
-use crate::connection::{CommandState, Connection, Host, error};
+use crate::connection::{CommandState, Connection, error};
+use crate::host::Host;
 use crate::types::{Failure, Request, Target};
 
 /// A script in flight.

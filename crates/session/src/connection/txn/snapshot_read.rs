@@ -22,7 +22,8 @@ use kontiki_types::{LogTime, Seq, Slot};
 use super::two_phase_commit::CrossGroupTxn;
 use crate::connection::pipeline::order::OrderScope;
 use crate::connection::pipeline::scatter_gather::PARTS_MAX;
-use crate::connection::{CommandState, Connection, Host, error, reply_of};
+use crate::connection::{CommandState, Connection, error, reply_of};
+use crate::host::Host;
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, Ask, Failure, Request, Target};
 
@@ -379,7 +380,7 @@ impl Connection {
             }
             ReadStep::Again => {
                 (snapshot.asked, snapshot.carried) = (asked, 0);
-                match snapshot.cut(&host.atlas()).filter(|_| snapshot.attempts < ATTEMPTS) {
+                match snapshot.cut(&host.routing_table()).filter(|_| snapshot.attempts < ATTEMPTS) {
                     Some(shares) => {
                         snapshot.shares = shares;
                         self.start_snapshot_round(snapshot, first, requests)

@@ -30,8 +30,9 @@ use kontiki_types::{GroupId, Instant, LogTime, Seq, Slot};
 
 use crate::connection::pipeline::logged_reads::as_write;
 use crate::connection::pipeline::order::OrderScope;
-use crate::connection::pipeline::route::{CROSS_SLOT, CrossSlot};
-use crate::connection::{CommandState, Connection, Host, error, reply_of};
+use crate::connection::pipeline::route::CROSS_SLOT;
+use crate::connection::{CommandState, Connection, error, reply_of};
+use crate::host::{CrossSlot, Host};
 use crate::types::{Answer, Ask, Failure, RETENTION_MILLIS, Request, Target};
 
 /// Tickets reserved per transaction, since each request needs its own.
@@ -408,7 +409,7 @@ impl Connection {
     /// Fetches the next script that the coordinator lacks, or starts the write if there is none.
     fn find_scripts(&mut self, txn: &mut CrossGroupTxn, host: &dyn Host) -> TxnAction {
         let Some(sum) = txn.unknown.pop_first() else { return self.begin_attempt(txn, host) };
-        let routing = host.atlas();
+        let routing = host.routing_table();
         let home = routing.owner(txn.home);
         let groups = routing.data_groups().map(|(group, _)| group);
         let others = groups.filter(|group| Some(*group) != home).take(ASKED_MAX).collect();
@@ -463,7 +464,7 @@ impl Connection {
             let to = Target::Slot(question.slot().unwrap_or_default());
             return TxnAction::Ask(to, Ask::Read(question));
         }
-        let routing = host.atlas();
+        let routing = host.routing_table();
         let exchange = txn.write.data::<SwapDb>();
         if let Some(exchange) = exchange {
             let keys = routing.key_in_each_group(|number| exchange.key(number));
@@ -564,7 +565,7 @@ impl Connection {
             true => Target::Slot(slot),
             false => Target::Group(group),
         };
-        let step = match host.atlas().admit(Parsed::Write(step_of(step))) {
+        let step = match host.routing_table().admit(Parsed::Write(step_of(step))) {
             Ok(Parsed::Write(step)) => step,
             Ok(Parsed::Read(_)) => return TxnAction::Done(Reply::Nil),
             Err(refusal) => return self.give_up(txn, attempt, AfterUnlock::Answer(refusal), host),

@@ -1,4 +1,4 @@
-//! The interface through which a connection accesses its node.
+//! The single `Host` trait of released versions, and its adapter to the role traits.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,35 +8,19 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::users::Users;
 use kontiki_types::{Instant, LogTime, NodeId};
 
-use super::pipeline::accounting::{Call, SlowCall};
-use super::pipeline::pause::Pause;
-use super::pipeline::route::{CrossSlot, Redirect};
-use super::redis::acl::Refused;
-use super::redis::mode::RedisMode;
+use crate::host::{
+    self, AsHost, Call, CrossSlot, Description, KillFilter, Pause, Redirect, RedisMode, Refused,
+    SlowCall,
+};
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Message, Subscriptions};
 use crate::tracking::{Tracking, TrackingNews};
 
-/// The filters of `CLIENT KILL`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KillFilter {
-    /// Matches the connection with this id.
-    pub id: Option<u64>,
-    /// Matches the connection from this `host:port`.
-    pub address: Option<String>,
-    /// Matches connections to this local `host:port`.
-    pub local_address: Option<String>,
-    /// Matches connections of this type: `normal` or `pubsub`. Other types never match.
-    pub kind: Option<String>,
-    /// Matches connections of this user.
-    pub user: Option<String>,
-    /// Excludes this connection, which is the caller's.
-    pub skip: Option<u64>,
-}
-
-/// The node-wide services that a connection needs. The driver implements them over shared state. No
-/// method may block.
-pub trait Host {
+/// The predecessor of the role traits in [`host`]. An implementor gets all of them, and so
+/// [`AsHost`].
+// The roles are not supertraits, because calls of the methods that kept their names would be
+// ambiguous.
+pub trait Host: AsHost {
     /// Returns the highest estimated log time of any group, as `Core::latest_log_time` in
     /// `kontiki-replica` does.
     fn log_time(&self) -> LogTime;
@@ -44,7 +28,7 @@ pub trait Host {
     fn atlas(&self) -> Arc<RoutingTable>;
     /// Returns whether the node knows if the store is sharded. Once true, it stays true.
     /// Connections that are waiting for it resume at their next
-    /// [`Connection::tick`](super::Connection::tick).
+    /// [`Connection::tick`](crate::Connection::tick).
     fn knows_topology(&self) -> bool {
         true
     }
@@ -149,7 +133,7 @@ pub trait Host {
         None
     }
     /// Starts a pause, or extends and tightens the current one. `None` ends it. Paused connections
-    /// resume at their next [`Connection::tick`](super::Connection::tick).
+    /// resume at their next [`Connection::tick`](crate::Connection::tick).
     fn set_pause(&self, pause: Option<Pause>) {
         let _ = pause;
     }
@@ -231,49 +215,184 @@ pub trait Host {
     fn reset_statistics(&self) {}
 }
 
-/// The attributes of a connection that `CLIENT LIST` reports.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Description {
-    /// The name from `CLIENT SETNAME` or `HELLO SETNAME`.
-    pub name: String,
-    /// The user; empty for `default`.
-    pub user: String,
-    /// The value of `CLIENT SETINFO LIB-NAME`.
-    pub library_name: String,
-    /// The value of `CLIENT SETINFO LIB-VER`.
-    pub library_version: String,
-    /// The RESP version, 2 or 3.
-    pub protocol: u8,
-    /// The number of commands queued by `MULTI`, or -1 outside a transaction.
-    pub queued: i64,
-    /// The number of watched keys.
-    pub watched: usize,
-    /// The name of the last command, in lower case.
-    pub last_command: &'static str,
-    /// The argument bytes of the commands queued by `MULTI`.
-    pub queued_bytes: usize,
-    /// The argument bytes of the current command.
-    pub argument_bytes: usize,
-    /// The wire size of the current command.
-    pub request_bytes: usize,
-    /// The selected database.
-    pub database: u8,
-    /// The numbers of channel, pattern and shard channel subscriptions.
-    pub subscriptions: [usize; 3],
-    /// The `CLIENT TRACKING` mode, if on: the `REDIRECT` target (0 for none), and whether `BCAST`
-    /// is set.
-    pub tracking: Option<(u64, bool)>,
-    /// Whether `READONLY` is in effect.
-    pub is_readonly: bool,
-    /// Whether `CLIENT NO-EVICT` is on.
-    pub is_kept: bool,
-    /// Whether the connection is running `MONITOR`.
-    pub is_monitor: bool,
+impl<T: Host> host::Clock for T {
+    fn now(&self) -> Instant {
+        Host::now(self)
+    }
+
+    fn wall_clock(&self) -> Duration {
+        Host::wall_clock(self)
+    }
+
+    fn log_time(&self) -> LogTime {
+        Host::log_time(self)
+    }
 }
 
-impl Description {
-    /// Returns the user's name.
-    pub fn user(&self) -> &str {
-        if self.user.is_empty() { "default" } else { &self.user }
+impl<T: Host> host::Entropy for T {
+    fn random(&self) -> u64 {
+        Host::random(self)
+    }
+
+    fn secure_random(&self) -> Option<u64> {
+        Host::secret(self)
+    }
+}
+
+impl<T: Host> host::Topology for T {
+    fn node_id(&self) -> NodeId {
+        Host::node_id(self)
+    }
+
+    fn routing_table(&self) -> Arc<RoutingTable> {
+        Host::atlas(self)
+    }
+
+    fn knows_topology(&self) -> bool {
+        Host::knows_topology(self)
+    }
+
+    fn replicas_in_quorum(&self) -> usize {
+        Host::replicas_in_quorum(self)
+    }
+
+    fn is_out_of_memory(&self) -> bool {
+        Host::is_full(self)
+    }
+}
+
+impl<T: Host> host::ServerConfig for T {
+    fn request_timeout(&self) -> Duration {
+        Host::request_timeout(self)
+    }
+
+    fn redirect(&self) -> Redirect {
+        Host::redirect(self)
+    }
+
+    fn cross_slot(&self) -> CrossSlot {
+        Host::cross_slot(self)
+    }
+
+    fn redis_mode(&self) -> RedisMode {
+        Host::redis_mode(self)
+    }
+
+    fn config_get(&self, patterns: &[Bytes]) -> Vec<(String, String)> {
+        Host::config_get(self, patterns)
+    }
+
+    fn config_set(&self, changes: &[(String, Bytes)]) -> Result<(), String> {
+        Host::config_change(self, changes)
+    }
+}
+
+impl<T: Host> host::AccessControl for T {
+    fn authenticate(&self, user: &[u8], password: &[u8]) -> Option<bool> {
+        Host::authenticate(self, user, password)
+    }
+
+    fn users(&self) -> Arc<Users> {
+        Host::users(self)
+    }
+
+    fn users_version(&self) -> u64 {
+        Host::users_version(self)
+    }
+
+    fn update_users(&self, users: Users, is_change: bool) {
+        Host::keep_users(self, users, is_change);
+    }
+
+    fn replace_users(&self, users: Users, version: u64) {
+        Host::replace_users(self, users, version);
+    }
+
+    fn log_denial(&self, refused: Refused) {
+        Host::was_refused(self, refused);
+    }
+
+    fn acl_log(&self, args: &[Bytes]) -> Reply {
+        Host::refusals(self, args)
+    }
+}
+
+impl<T: Host> host::ClientRegistry for T {
+    fn update_client(&self, id: u64, description: &Description) {
+        Host::describe(self, id, description);
+    }
+
+    fn client_list(&self, ids: &[u64], kind: Option<&str>) -> String {
+        Host::client_list(self, ids, kind)
+    }
+
+    fn client_kill(&self, filter: &KillFilter) -> usize {
+        Host::client_kill(self, filter)
+    }
+
+    fn client_unblock(&self, id: u64, with_error: bool) -> bool {
+        Host::client_unblock(self, id, with_error)
+    }
+
+    fn pause(&self) -> Option<Pause> {
+        Host::pause(self)
+    }
+
+    fn set_pause(&self, pause: Option<Pause>) {
+        Host::set_pause(self, pause);
+    }
+}
+
+impl<T: Host> host::PubSub for T {
+    fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
+        Host::subscriptions(self, f);
+    }
+
+    fn publish(&self, message: Message) -> usize {
+        Host::publish(self, message)
+    }
+
+    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
+        Host::tracking(self, f);
+    }
+
+    fn observes_key(&self, key: &[u8]) -> bool {
+        Host::sees_changes(self, key)
+    }
+}
+
+impl<T: Host> host::Monitoring for T {
+    fn is_monitored(&self) -> bool {
+        Host::is_monitored(self)
+    }
+
+    fn set_monitor(&self, id: u64, is_on: bool) {
+        Host::monitor(self, id, is_on);
+    }
+
+    fn feed_monitors(&self, id: u64, database: u8, quoted_args: &[u8]) {
+        Host::show(self, id, database, quoted_args);
+    }
+}
+
+impl<T: Host> host::Telemetry for T {
+    fn info(&self, mode: RedisMode, sections: &[String]) -> String {
+        Host::info_as(self, mode, sections)
+    }
+
+    fn record_call(&self, call: &Call<'_>) -> bool {
+        Host::called(self, call)
+    }
+
+    fn record_slow_call(&self, call: SlowCall) {
+        Host::was_slow(self, call);
+    }
+
+    fn latency_command(&self, args: &[Bytes]) -> Reply {
+        Host::slow_events(self, args)
+    }
+
+    fn reset_statistics(&self) {
+        Host::reset_statistics(self);
     }
 }

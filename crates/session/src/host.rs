@@ -1,0 +1,147 @@
+//! The interface through which a connection accesses its node.
+//!
+//! It consists of one small trait per role. A driver implements them all over its shared state,
+//! which makes it a [`Host`]. No method may block.
+
+mod acl;
+mod clients;
+mod config;
+mod telemetry;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_types::{Instant, LogTime, NodeId};
+
+pub use acl::{AccessControl, Refused};
+pub use clients::{ClientRegistry, Description, KillFilter, Pause};
+pub use config::{CrossSlot, Redirect, RedisMode, ServerConfig};
+pub use telemetry::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Monitoring, SlowCall, Telemetry};
+
+use crate::routing_table::RoutingTable;
+use crate::subscriptions::{Message, Subscriptions};
+use crate::tracking::{Tracking, TrackingNews};
+
+/// All node-wide services that a connection needs. Implemented for every type that has all roles.
+pub trait Host:
+    AccessControl
+    + ClientRegistry
+    + Clock
+    + Entropy
+    + Monitoring
+    + PubSub
+    + ServerConfig
+    + Telemetry
+    + Topology
+{
+}
+
+impl<T> Host for T where
+    T: AccessControl
+        + ClientRegistry
+        + Clock
+        + Entropy
+        + Monitoring
+        + PubSub
+        + ServerConfig
+        + Telemetry
+        + Topology
+{
+}
+
+/// Conversion to a `&dyn Host`, so that public methods accept both concrete hosts and trait
+/// objects.
+pub trait AsHost {
+    /// Returns the host.
+    fn as_host(&self) -> &dyn Host;
+}
+
+impl<T: Host> AsHost for T {
+    fn as_host(&self) -> &dyn Host {
+        self
+    }
+}
+
+impl AsHost for dyn Host + '_ {
+    fn as_host(&self) -> &dyn Host {
+        self
+    }
+}
+
+/// The node's clocks.
+pub trait Clock {
+    /// Returns the monotonic time.
+    fn now(&self) -> Instant {
+        Instant(0)
+    }
+
+    /// Returns the time since the Unix epoch. Used only for replies such as `TIME`, never for
+    /// state.
+    fn wall_clock(&self) -> Duration;
+
+    /// Returns the highest estimated log time of any group, as `Core::latest_log_time` in
+    /// `kontiki-replica` does.
+    fn log_time(&self) -> LogTime;
+}
+
+/// The node's sources of randomness.
+pub trait Entropy {
+    /// Returns a random number, for commands such as `RANDOMKEY`.
+    fn random(&self) -> u64;
+
+    /// Returns a cryptographically secure random number, or `None` if the system cannot provide
+    /// one.
+    fn secure_random(&self) -> Option<u64> {
+        None
+    }
+}
+
+/// The node's view of the cluster.
+pub trait Topology {
+    /// Returns this node's id.
+    fn node_id(&self) -> NodeId;
+
+    /// Returns the node's routing table.
+    fn routing_table(&self) -> Arc<RoutingTable>;
+
+    /// Returns whether the node knows if the store is sharded. Once true, it stays true.
+    /// Connections that are waiting for it resume at their next
+    /// [`Connection::tick`](crate::Connection::tick).
+    fn knows_topology(&self) -> bool {
+        true
+    }
+
+    /// Returns the number of followers guaranteed to hold every acknowledged write: a majority
+    /// minus one.
+    fn replicas_in_quorum(&self) -> usize;
+
+    /// Returns whether the store is known to reject writes that need memory.
+    fn is_out_of_memory(&self) -> bool {
+        false
+    }
+}
+
+/// The node's subscription and tracking tables.
+pub trait PubSub {
+    /// Calls `f` on the node's subscription table.
+    fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
+        f(&mut Subscriptions::default());
+    }
+
+    /// Publishes a message on all nodes. Returns the number of local subscribers that received it.
+    fn publish(&self, message: Message) -> usize {
+        let _ = message;
+        0
+    }
+
+    /// Calls `f` on the node's tracking table, and delivers the invalidations that it returns.
+    fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
+        let _ = f;
+    }
+
+    /// Returns whether this node observes changes to a key.
+    fn observes_key(&self, key: &[u8]) -> bool {
+        let _ = key;
+        true
+    }
+}
