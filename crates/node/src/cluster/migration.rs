@@ -4,7 +4,7 @@
 //! execute its state reads. The event loop notifies it of local leadership changes and of changes
 //! to the controller's state.
 
-mod breakpoints;
+mod failpoints;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use crate::metrics::side_name;
 use crate::runtime::clock;
 use crate::runtime::wakeups::Wakeup;
 use crate::shared::Shared;
-use breakpoints::Failpoints;
+use failpoints::Failpoints;
 
 /// The migrator's connection number in its client id. Real connections count up from 1.
 const SESSION: u64 = u64::MAX;
