@@ -1,6 +1,6 @@
 //! `kontiki up`: runs a local cluster, with one child process per node.
 
-mod shape;
+mod topology;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -21,7 +21,7 @@ use crate::commands::reload::Terminals;
 use crate::config::LogFormat;
 use crate::free_ports::FreePorts;
 use crate::memory;
-use shape::Shape;
+use topology::Shape;
 
 /// Startup timeout for the cluster.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);

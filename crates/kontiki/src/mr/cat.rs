@@ -9,8 +9,8 @@ use clap::Args;
 use kontiki_mapreduce::output::results::{copy, outputs};
 use kontiki_mapreduce::storage::objects::is_url;
 
-use super::claim;
 use super::data::unless_closed;
+use super::output_lock;
 
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  kontiki mr cat counts")]
@@ -39,7 +39,7 @@ pub(super) fn run(args: &CatArgs) -> Result<()> {
 /// Returns the files of a complete output, in order.
 pub(super) fn in_order(folder: &Path) -> Result<Vec<Vec<u8>>> {
     let shown = folder.display();
-    if !is_url(folder.as_os_str().as_bytes()) && claim::is_incomplete(folder) {
+    if !is_url(folder.as_os_str().as_bytes()) && output_lock::is_incomplete(folder) {
         bail!("{shown} is not complete: its job is still running, or was killed");
     }
     let found = outputs(folder).with_context(|| format!("cannot read the directory {shown}"))?;

@@ -2,16 +2,17 @@
 
 mod access;
 mod cat;
-mod claim;
 mod cluster;
 mod data;
+mod front_end;
 mod hadoop;
 mod interrupt;
+mod output_lock;
+mod plan;
 mod progress;
 mod remote;
 mod report;
 mod run;
-mod spelled;
 mod tables;
 
 use std::path::PathBuf;
@@ -190,7 +191,7 @@ struct RunArgs {
     output_names: OutputNames,
     /// The job, if another front end such as `mr streaming` defined it.
     #[arg(skip)]
-    spelled: Option<Box<dyn spelled::FrontEndJob>>,
+    front_end: Option<Box<dyn front_end::FrontEndJob>>,
     /// Keep the temporary files, for `kontiki mr dump`.
     #[arg(long)]
     keep_work: bool,

@@ -24,12 +24,12 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::RunArgs;
-use super::claim::retire;
 use super::cluster::runtime;
+use super::front_end::JobStats;
 use super::interrupt::{GRACE, Interrupt};
+use super::output_lock::retire;
+use super::plan::{Plan, work_folder};
 use super::report::hint_at_separator;
-use super::run::{Plan, work_folder};
-use super::spelled::JobStats;
 
 /// How long to retry an unreachable coordinator, which may be restarting.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -102,7 +102,7 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
             bail!("the job failed: {}", status.error);
         }
     };
-    if let Some(job) = &args.spelled {
+    if let Some(job) = &args.front_end {
         job.report_stats(JobStats::Cluster(&status));
     }
     if !args.quiet {

@@ -15,9 +15,8 @@ use kontiki_mapreduce::job::registry::Jobs;
 use kontiki_mapreduce::job::spec::{Application, REDUCES};
 use kontiki_mapreduce::local::{self, LocalJob, Progress, Summary};
 use kontiki_mapreduce::output::destination::Destination;
-use kontiki_mapreduce::output::names::Names;
-use kontiki_mapreduce::storage::objects::{Place, is_url};
-use kontiki_mapreduce::storage::store::{self, KeptViews, is_store};
+use kontiki_mapreduce::storage::objects::is_url;
+use kontiki_mapreduce::storage::store::{self, is_store};
 use kontiki_mapreduce::streaming::{
     Commands, Fields, LOGS, ORDER, OURS, Order, Partitioning, RAW_LINES, ROWS, ShippedFile,
     TIME_LIMIT, UNCUT, check_command,
@@ -25,56 +24,13 @@ use kontiki_mapreduce::streaming::{
 use kontiki_mapreduce::table::keep_rows;
 use kontiki_mapreduce::task::{MEMORY_BYTES_MIN, Program, commit, make_folder};
 
-use super::claim::{self, Claim};
+use super::front_end::JobStats;
 use super::interrupt::{GRACE, Interrupt};
+use super::output_lock::{self, Claim};
+use super::plan::{Plan, work_folder};
 use super::progress::Reporter;
 use super::report::{RunTotals, hint_at_separator, json, sentence, users};
-use super::spelled::JobStats;
 use super::{App, RunArgs, tables};
-
-/// A validated job, split into tasks.
-pub(super) struct Plan {
-    files: Vec<InputFile>,
-    pub(super) tasks: Vec<MapTask>,
-    pub(super) reduces: u32,
-    pub(super) application: Application,
-    /// The lock on the output directory, once that exists.
-    pub(super) claim: Option<Claim>,
-    /// The naming scheme of the output files.
-    pub(super) names: Names,
-    output: PathBuf,
-    /// Keeps the input stores' views alive until the job ends.
-    _views: KeptViews,
-}
-
-impl Plan {
-    /// Returns the number of output files.
-    pub(super) fn outputs(&self) -> u32 {
-        if self.reduces == 0 { self.tasks.len() as u32 } else { self.reduces }
-    }
-
-    /// Marks the output as complete. Must be called before success is reported.
-    pub(super) fn complete(&self) -> Result<()> {
-        if self.names == Names::Hadoop {
-            self.mark().with_context(|| format!("cannot write {}", claim::SUCCESS))?;
-        }
-        // Without the marker, a run after a crash would treat the output as leftovers. That does
-        // not justify failing a finished job.
-        if let Some(Err(error)) = self.claim.as_ref().map(Claim::complete) {
-            eprintln!("warning: cannot mark the output directory as complete: {error}");
-        }
-        Ok(())
-    }
-
-    /// Writes the empty `_SUCCESS` file that marks Hadoop-style output as complete.
-    fn mark(&self) -> std::io::Result<()> {
-        let path = self.output.join(claim::SUCCESS);
-        if is_url(self.output.as_os_str().as_bytes()) {
-            return Place::of(path.as_os_str().as_bytes())?.write("");
-        }
-        fs::write(path, "")
-    }
-}
 
 pub(super) fn run(args: &RunArgs) -> Result<()> {
     let start = Instant::now();
@@ -133,7 +89,7 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     }
     if args.mapper.is_some() {
         reduces = check_commands(args, reduces)?;
-    } else if reduces == 0 && args.spelled.is_none() {
+    } else if reduces == 0 && args.front_end.is_none() {
         bail!("--reduces 0 requires --mapper: built-in jobs have a reduce phase");
     }
     let inputs_and_output = args.input.iter().map(|input| input.as_bytes());
@@ -157,7 +113,7 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     if args.encoding.is_some() || reads_lines || question.is_some() {
         read_old_text(&mut files, args.encoding.is_some())?;
     }
-    args.spelled.as_ref().map_or(Ok(()), |job| job.check(&files))?;
+    args.front_end.as_ref().map_or(Ok(()), |job| job.check(&files))?;
     if matches!(args.app, Some(App::Wc | App::Indexer | App::Top))
         && let Some(file) = first_without_utf8(&files)
     {
@@ -275,7 +231,7 @@ fn application(
         Some(App::Sort) => Application::Sort { borders: sample(files, reduces)? },
         Some(App::Top) => Application::Top { most: args.top },
         // Table jobs do not get here: they are planned in `tables`.
-        _ => Application::Streaming(match &args.spelled {
+        _ => Application::Streaming(match &args.front_end {
             Some(job) => job.commands().clone(),
             None => commands(args)?,
         }),
@@ -294,7 +250,7 @@ fn check_output(args: &RunArgs) -> Result<Option<Claim>> {
     if let Some((url, job)) = job
         && super::remote::end_abandoned(args, &url, job)?
     {
-        claim::retire(&output.join("_work"))?;
+        output_lock::retire(&output.join("_work"))?;
         claim = None;
     }
     if let Some(claim) = &claim {
@@ -330,8 +286,8 @@ fn sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, made: bool) ->
     let output = args.output.clone();
     // A sequential job cannot be cancelled, so clean up and exit the process instead.
     let _interrupt = Interrupt::listen(Duration::ZERO, move || {
-        let _ = claim::clear(&output);
-        claim::release(&output);
+        let _ = output_lock::clear(&output);
+        output_lock::release(&output);
         if made {
             let _ = fs::remove_dir(&output);
         }
@@ -400,7 +356,7 @@ fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant
             return Err(interrupt.caught().map_or(error, anyhow::Error::from));
         }
     };
-    if let Some(job) = &args.spelled {
+    if let Some(job) = &args.front_end {
         job.report_stats(JobStats::Local(&summary));
     }
     let (maps, reduces) = (plan.tasks.len(), plan.reduces);
@@ -416,18 +372,6 @@ fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant
         println!("{}", json(&summary, ran));
     }
     Ok(())
-}
-
-/// Returns the work directory: `--work`, or a directory inside the output, or, for a URL output,
-/// inside the system's temporary directory.
-pub(super) fn work_folder(args: &RunArgs) -> PathBuf {
-    if let Some(work) = &args.work {
-        return work.clone();
-    }
-    if is_url(args.output.as_os_str().as_bytes()) {
-        return std::env::temp_dir().join(format!("kontiki-mr-{}", std::process::id()));
-    }
-    args.output.join("_work")
 }
 
 /// Adds the files of skipped records to the output.

@@ -215,8 +215,7 @@ impl<R: Read> Reader<R> {
         (&mut self.file).take(9).read_to_end(&mut front)?;
         let mut cursor = ByteReader::new(&front);
         let cut = BackupError::Cut(self.at + front.len() as u64);
-        let (Some(length), Some(sum), Some(kind)) =
-            (cursor.u32_le(), cursor.u32_le(), cursor.u8())
+        let (Some(length), Some(sum), Some(kind)) = (cursor.u32_le(), cursor.u32_le(), cursor.u8())
         else {
             return Err(cut);
         };

@@ -13,13 +13,13 @@ use kontiki_mapreduce::streaming::{
     check_command,
 };
 
-use super::line::{Line, USAGE, class, words};
+use super::command_line::{Line, USAGE, class, words};
 use super::paths::Paths;
 use super::report::print_stderr;
 use super::{AlreadyReported, report};
 use crate::mr::cat::in_order;
-use crate::mr::claim::is_incomplete;
-use crate::mr::spelled::{FrontEndJob, JobStats};
+use crate::mr::front_end::{FrontEndJob, JobStats};
+use crate::mr::output_lock::is_incomplete;
 use crate::mr::{OutputNames, RunArgs};
 
 /// A Hadoop Streaming job.
@@ -136,7 +136,7 @@ fn planned(options: &[String], id: &str) -> Result<(RunArgs, String)> {
     }
     args.coordinator.clone_from(&line.coordinator);
     let commands = commands(&line, &paths, reduces, id, &args.output)?;
-    args.spelled = Some(Box::new(Job { commands, paths }));
+    args.front_end = Some(Box::new(Job { commands, paths }));
     Ok((args, line.output))
 }
 

@@ -1,9 +1,9 @@
 //! Hadoop command-line compatibility: `hadoop fs`, `hadoop jar hadoop-streaming.jar` and
 //! `hadoop version`.
 
+mod command_line;
 mod files;
 mod job;
-mod line;
 mod paths;
 mod report;
 mod settings;

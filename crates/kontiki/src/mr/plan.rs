@@ -1,0 +1,71 @@
+//! The plan of a `kontiki mr run` job, shared by local and remote execution.
+
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use kontiki_mapreduce::input::{InputFile, MapTask};
+use kontiki_mapreduce::job::spec::Application;
+use kontiki_mapreduce::output::names::Names;
+use kontiki_mapreduce::storage::objects::{Place, is_url};
+use kontiki_mapreduce::storage::store::KeptViews;
+
+use super::RunArgs;
+use super::output_lock::{self, Claim};
+
+/// A validated job, split into tasks.
+pub(super) struct Plan {
+    pub(super) files: Vec<InputFile>,
+    pub(super) tasks: Vec<MapTask>,
+    pub(super) reduces: u32,
+    pub(super) application: Application,
+    /// The lock on the output directory, once that exists.
+    pub(super) claim: Option<Claim>,
+    /// The naming scheme of the output files.
+    pub(super) names: Names,
+    pub(super) output: PathBuf,
+    /// Keeps the input stores' views alive until the job ends.
+    pub(super) _views: KeptViews,
+}
+
+impl Plan {
+    /// Returns the number of output files.
+    pub(super) fn outputs(&self) -> u32 {
+        if self.reduces == 0 { self.tasks.len() as u32 } else { self.reduces }
+    }
+
+    /// Marks the output as complete. Must be called before success is reported.
+    pub(super) fn complete(&self) -> Result<()> {
+        if self.names == Names::Hadoop {
+            self.mark().with_context(|| format!("cannot write {}", output_lock::SUCCESS))?;
+        }
+        // Without the marker, a run after a crash would treat the output as leftovers. That does
+        // not justify failing a finished job.
+        if let Some(Err(error)) = self.claim.as_ref().map(Claim::complete) {
+            eprintln!("warning: cannot mark the output directory as complete: {error}");
+        }
+        Ok(())
+    }
+
+    /// Writes the empty `_SUCCESS` file that marks Hadoop-style output as complete.
+    fn mark(&self) -> std::io::Result<()> {
+        let path = self.output.join(output_lock::SUCCESS);
+        if is_url(self.output.as_os_str().as_bytes()) {
+            return Place::of(path.as_os_str().as_bytes())?.write("");
+        }
+        fs::write(path, "")
+    }
+}
+
+/// Returns the work directory: `--work`, or a directory inside the output, or, for a URL output,
+/// inside the system's temporary directory.
+pub(super) fn work_folder(args: &RunArgs) -> PathBuf {
+    if let Some(work) = &args.work {
+        return work.clone();
+    }
+    if is_url(args.output.as_os_str().as_bytes()) {
+        return std::env::temp_dir().join(format!("kontiki-mr-{}", std::process::id()));
+    }
+    args.output.join("_work")
+}
