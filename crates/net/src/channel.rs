@@ -8,7 +8,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Error};
 use tonic::{Request, Status};
 
-use crate::gate::TOKEN;
+use crate::auth::TOKEN;
 use crate::security::{Secret, SecurityError, Tls};
 
 /// The HTTP/2 flow control window. The largest message fits, so it never waits for a window update.

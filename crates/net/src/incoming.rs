@@ -13,9 +13,9 @@ use tokio::time::{Sleep, sleep};
 use tokio_stream::Stream;
 use tonic::transport::server::Connected;
 
-use crate::accepted::{Caller, MaybeTlsStream};
 use crate::connection_limit::{ConnectionLimit, ConnectionPermit, EvictionPolicy};
-use crate::live::LiveSecurity;
+use crate::live_security::LiveSecurity;
+use crate::tls_stream::{Caller, MaybeTlsStream};
 
 /// The bytes that a gRPC client must send before the deadline: the HTTP/2 preface and the first
 /// frame header.

@@ -11,26 +11,26 @@
 //! This crate knows nothing about terms, groups or commands. Higher layers interpret the frames,
 //! and decide whether an authenticated peer may vote.
 
-mod accepted;
+mod auth;
 mod certificate;
 mod channel;
 mod connection_limit;
 mod error_chain;
 mod failure;
-mod gate;
 mod incoming;
 mod key_form;
-mod live;
+mod live_security;
 mod peer;
 mod security;
 mod serve;
+mod tls_stream;
 
 pub use certificate::{CertificateFault, CertificateReport};
 pub use channel::{Authenticated, ConnectError, Token, connect, connect_lazy};
 pub use failure::{Failure, FailureCode, Outcome, never_sent};
 pub use incoming::{Connection, HttpListener};
 pub use key_form::KeyForm;
-pub use live::{LiveSecurity, SecurityChanges};
+pub use live_security::{LiveSecurity, SecurityChanges};
 pub use peer::{
     ClusterId, Dropped, Local, PROTOCOL_VERSION, PeerConfig, PeerEvent, PeerService, PeerStats,
     PeerTransport,

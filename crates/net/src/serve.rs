@@ -7,11 +7,11 @@ use tokio::time::timeout;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
+use crate::auth::GateLayer;
 use crate::channel::{FRAME_BYTES, WINDOW_BYTES};
 use crate::connection_limit::{ConnectionLimit, EvictionPolicy};
-use crate::gate::GateLayer;
 use crate::incoming::Incoming;
-use crate::live::LiveSecurity;
+use crate::live_security::LiveSecurity;
 use crate::peer::PeerTransport;
 use crate::proto::admin_server::{Admin, AdminServer};
 use crate::proto::kv_server::{Kv, KvServer};

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use kontiki_types::{Incarnation, NodeId};
 use tokio::runtime::Handle;
 
-use crate::live::LiveSecurity;
+use crate::live_security::LiveSecurity;
 use crate::security::SecurityError;
 
 pub use self::inbound::PeerService;

@@ -9,10 +9,10 @@ use tonic::metadata::{BinaryMetadataKey, MetadataMap};
 use tower_layer::Layer;
 use tower_service::Service;
 
-use crate::accepted;
 use crate::failure::{Failure, FailureCode};
-use crate::live::LiveSecurity;
+use crate::live_security::LiveSecurity;
 use crate::security::{Secret, Security};
+use crate::tls_stream;
 
 /// The metadata key that carries the cluster secret or the password.
 pub(crate) const TOKEN: &str = "kontiki-token-bin";
@@ -86,8 +86,8 @@ fn check<B>(security: &Security, request: &Request<B>) -> Result<(), Status> {
     let has_tokens = !tokens.is_empty();
     let certificate = request
         .extensions()
-        .get::<accepted::Caller>()
-        .is_some_and(accepted::Caller::has_certificate);
+        .get::<tls_stream::Caller>()
+        .is_some_and(tls_stream::Caller::has_certificate);
     if admits(security, caller, &Credentials { tokens, certificate }) {
         return Ok(());
     }
