@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use flate2::Crc;
 use flate2::read::DeflateDecoder;
 
-use super::decompress::Stream;
+use super::Stream;
 use super::format::document;
 use super::source::{InputSource, RangeReader};
 

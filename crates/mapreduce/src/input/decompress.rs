@@ -6,10 +6,9 @@ use bzip2::read::MultiBzDecoder;
 use flate2::bufread::GzDecoder;
 use lz4_flex::frame::FrameDecoder;
 
+use super::Stream;
 use super::archive::{Files, Tar};
 use super::format::{ByteOrder, FileFormat, HEAD_BYTES, recognise, utf16};
-
-pub(super) type Stream = Box<dyn Read + Send>;
 
 /// The maximum number of nested encodings. A compressed file may be compressed again, for example a
 /// log that was served with `Content-Encoding`.

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use super::decompress::Stream;
+use super::Stream;
 
 /// The Windows-1252 characters for bytes 0x80 to 0x9f. Unassigned bytes map to control characters.
 const WINDOWS: [char; 32] = [

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 
-use super::listing::path_of;
+use super::path_of;
 
 /// Returns whether `pattern` contains a wildcard.
 pub(super) fn is_pattern(pattern: &[u8]) -> bool {

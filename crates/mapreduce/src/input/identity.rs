@@ -21,7 +21,7 @@ use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use super::listing::path_of;
+use super::path_of;
 use super::source::{InputSource, Version};
 use crate::input_plan::{MapTask, Part};
 use crate::storage::objects::is_url;

@@ -1,23 +1,16 @@
 //! Expansion of command-line inputs into a list of files.
 
-use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 
 use super::encoding::{RETURNS_BYTES, has_only_returns};
 use super::format::{HEAD_BYTES, recognise};
-use super::glob;
+use super::{glob, path_of};
 use crate::input_plan::{Codec, InputError, InputFile};
 use crate::storage::objects::{Place, is_url};
 use crate::storage::store::{self, is_store};
-
-/// Converts a byte string to a path.
-pub fn path_of(name: &[u8]) -> &Path {
-    Path::new(OsStr::from_bytes(name))
-}
 
 fn display_name(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()

@@ -18,11 +18,24 @@ mod reader;
 mod source;
 mod split;
 
+use std::ffi::OsStr;
+use std::io::Read;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
 pub use crate::input_plan::{Codec, InputError, InputFile, MapTask, Part};
 pub use glob::expand;
 pub use identity::InputFiles;
 pub(crate) use identity::{InputIdentity, logical_current_dir};
-pub use listing::{first_without_utf8, list, path_of, read_old_text};
+pub use listing::{first_without_utf8, list, read_old_text};
 pub use reader::BatchReader;
 pub(crate) use source::InputSource;
 pub use split::{SPLIT_BYTES, plan};
+
+/// A byte stream. It is boxed so that decoders can be stacked and each is compiled once.
+type Stream = Box<dyn Read + Send>;
+
+/// Converts a byte string to a path.
+pub fn path_of(name: &[u8]) -> &Path {
+    Path::new(OsStr::from_bytes(name))
+}

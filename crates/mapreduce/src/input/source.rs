@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::listing::path_of;
+use super::path_of;
 use crate::storage::objects::{CHUNK_BYTES, ObjectReader, Place, is_url};
 
 /// An open input file or object, which supports positional reads.

@@ -10,10 +10,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use crate::output::names::Names;
-use crate::storage::directories::sync_directory;
+use crate::storage::directories::{put_in_place, sync_directory};
 use crate::storage::objects::{Place, Upload, is_url};
 use crate::storage::store::{Fence, KeysOutput, PreparedKeys, is_store};
-use crate::task::put_in_place;
 
 /// The destination of a job's output.
 #[derive(Clone)]

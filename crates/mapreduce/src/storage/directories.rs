@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Syncs a directory, which makes its entries durable.
 pub(crate) fn sync_directory(folder: &Path) -> io::Result<()> {
@@ -22,4 +22,11 @@ pub fn make_folder(folder: &Path) -> io::Result<()> {
         sync_directory(parent.unwrap_or(Path::new(".")))?;
     }
     Ok(())
+}
+
+/// Renames an output file to `name` in `folder`. The caller must sync the directory.
+pub(crate) fn put_in_place(temporary: &Path, folder: &Path, name: &str) -> io::Result<PathBuf> {
+    let path = folder.join(name);
+    fs::rename(temporary, &path)?;
+    Ok(path)
 }

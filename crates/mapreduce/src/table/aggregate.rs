@@ -12,7 +12,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::evidence::Evidence;
-use super::groups::Groups;
+use super::groups::{CELL_END, EVIDENCE, GROUP, Groups};
 use super::mapper::Rows;
 use super::tables::Tables;
 use super::tally::Tally;
@@ -22,15 +22,6 @@ use crate::error::TaskError;
 use crate::input_plan::{InputError, InputFile, MapTask};
 use crate::shuffle::Fetch;
 use crate::task::{Attempt, Compiled, MapOutput, Monitor, Program, ReduceOutput, ReduceTask};
-
-/// The tag of keys that carry evidence. It is followed by the target reduce task's number.
-pub(super) const EVIDENCE: u8 = 0;
-/// The tag of group keys. It is followed by the group's cells, each with a terminator.
-pub(super) const GROUP: u8 = 1;
-/// The cell terminator in a key. It sorts before any continuation of the cell.
-pub(super) const CELL_END: [u8; 2] = [0, 1];
-/// The escape sequence for a zero byte in a cell.
-pub(super) const ZERO: [u8; 2] = [0, 2];
 
 /// A planned aggregation job: the query and the layouts of its input files.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

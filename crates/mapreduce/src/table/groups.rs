@@ -1,6 +1,5 @@
 //! The aggregation mapper, which turns each row into a group key and a tally.
 
-use super::aggregate::{CELL_END, EVIDENCE, GROUP, ZERO};
 use super::evidence::{Evidence, ExampleCell};
 use super::location::RowLocation;
 use super::mapper::MapRow;
@@ -10,6 +9,15 @@ use super::tally::Tally;
 use super::{Function, Mark, NOT_UTF8, Question, composed};
 use crate::api::Emit;
 use crate::error::UserError;
+
+/// The tag of keys that carry evidence. It is followed by the target reduce task's number.
+pub(super) const EVIDENCE: u8 = 0;
+/// The tag of group keys. It is followed by the group's cells, each with a terminator.
+pub(super) const GROUP: u8 = 1;
+/// The cell terminator in a key. It sorts before any continuation of the cell.
+pub(super) const CELL_END: [u8; 2] = [0, 1];
+/// The escape sequence for a zero byte in a cell.
+const ZERO: [u8; 2] = [0, 2];
 
 /// The row mapper of an aggregation job.
 pub(super) struct Groups {

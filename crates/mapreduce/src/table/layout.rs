@@ -4,8 +4,8 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
+use super::csv::RowReader;
 use super::number::{Cell, read};
-use super::rows::RowReader;
 use super::splits::Quoting;
 use super::{Format, Hints, NOT_UTF8, composed, trimmed, unreadable};
 use crate::input::{BatchReader, plan};

@@ -11,6 +11,7 @@
 //! `12,50`.
 
 mod aggregate;
+mod csv;
 mod decimal;
 mod evidence;
 mod groups;

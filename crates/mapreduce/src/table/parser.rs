@@ -1,10 +1,11 @@
 //! Incremental parsing of a part into validated data rows.
 
+use super::csv::{Row, RowReader};
 use super::json::{self, JsonField};
 use super::layout::{Cells, Layout, Shape};
 use super::location::{RowLocation, newlines};
 use super::quotes::Quotes;
-use super::rows::{Row, RowReader, TableRow, Values};
+use super::rows::{TableRow, Values};
 use super::splits::FirstLines;
 use super::validation::Checks;
 use super::{Hints, NOT_UTF8};

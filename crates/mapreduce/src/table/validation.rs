@@ -1,10 +1,10 @@
 //! Row validation. Blank rows and repeated headers are skipped, and totals rows and rows of the
 //! wrong width are rejected.
 
+use super::csv::Row;
 use super::layout::Cells;
 use super::location::RowLocation;
 use super::number::{Cell, read};
-use super::rows::Row;
 use super::{Hints, trimmed};
 use crate::error::UserError;
 

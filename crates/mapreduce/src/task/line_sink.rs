@@ -1,13 +1,7 @@
 //! The output of a task in a map-only job, written as lines in emission order.
 
-use std::path::PathBuf;
-
-use super::map::path;
-use super::output::OutputFile;
-use super::{Attempt, Counters, MapFigures, MapOutput};
 use crate::api::{Emit, Output};
 use crate::error::TaskError;
-use crate::input::MapTask;
 
 /// A sink that writes each pair as the line `key value`, or just the key if the value is empty.
 pub(super) struct LineSink<'a, 'b> {
@@ -43,22 +37,4 @@ impl Emit for LineSink<'_, '_> {
     fn count(&mut self, group: &str, name: &str, amount: i64) {
         self.output.count(group, name, amount);
     }
-}
-
-/// Writes a map-only task's output file. `fill` produces the content, and returns the statistics
-/// and the file of skipped records.
-pub(crate) fn write(
-    task: &MapTask,
-    attempt: &Attempt,
-    fill: impl FnOnce(&mut Output<'_>) -> Result<(MapFigures, Option<PathBuf>), TaskError>,
-) -> Result<MapOutput, TaskError> {
-    let mut file = OutputFile::create(path(task, attempt))?;
-    let mut counters = Counters::default();
-    let mut sink = |bytes: &[u8]| file.write(bytes);
-    let mut output = Output::new(&mut sink, &mut counters);
-    let (mut figures, skipped) = fill(&mut output)?;
-    output.flush()?;
-    figures.output_records = output.lines();
-    figures.output_bytes = file.bytes;
-    Ok(MapOutput { file: file.finish()?, figures, counters, skipped })
 }

@@ -8,10 +8,11 @@ use std::path::{Path, PathBuf};
 use memchr::memchr_iter;
 
 use super::buffer::{CombineBuffer, SortBuffer, SpillStats, Spiller};
-use super::line_sink::{self, LineSink};
+use super::line_sink::LineSink;
 use super::merge::{MergeContext, SortedRuns};
+use super::output::OutputFile;
 use super::{Attempt, Counters, Monitor, Selection, open_part};
-use crate::api::{Batch, Emit, Job, Mapper, Record, records};
+use crate::api::{Batch, Emit, Job, Mapper, Output, Record, records};
 use crate::error::{RecordPlace, TaskError, UserError};
 use crate::input::MapTask;
 use crate::shuffle::{FileIdentity, LocalFetch, ShuffleFile, ShuffleWriter};
@@ -92,7 +93,7 @@ pub(super) fn run<J: Job>(
 ) -> Result<MapOutput, TaskError> {
     let mut records = Records::of(task, attempt, selection(task, attempt), monitor);
     if attempt.reduces == 0 {
-        return line_sink::write(task, attempt, |output| {
+        return write_output(task, attempt, |output| {
             let mut direct = LineSink::new(output);
             records.map(job, &mut direct, LineSink::take_error)?;
             let mut figures = records.figures;
@@ -121,6 +122,24 @@ pub(super) fn run<J: Job>(
     Ok(output)
 }
 
+/// Writes a map-only task's output file. `fill` produces the content, and returns the statistics
+/// and the file of skipped records.
+pub(crate) fn write_output(
+    task: &MapTask,
+    attempt: &Attempt,
+    fill: impl FnOnce(&mut Output<'_>) -> Result<(MapFigures, Option<PathBuf>), TaskError>,
+) -> Result<MapOutput, TaskError> {
+    let mut file = OutputFile::create(path(task, attempt))?;
+    let mut counters = Counters::default();
+    let mut sink = |bytes: &[u8]| file.write(bytes);
+    let mut output = Output::new(&mut sink, &mut counters);
+    let (mut figures, skipped) = fill(&mut output)?;
+    output.flush()?;
+    figures.output_records = output.lines();
+    figures.output_bytes = file.bytes;
+    Ok(MapOutput { file: file.finish()?, figures, counters, skipped })
+}
+
 /// Maps the records in `only` and discards the output.
 pub(super) fn probe<J: Job>(
     job: &J,
@@ -145,7 +164,7 @@ fn identity(task: &MapTask, attempt: &Attempt) -> FileIdentity {
 }
 
 /// Returns the path of the attempt's output file.
-pub(super) fn path(task: &MapTask, attempt: &Attempt) -> PathBuf {
+fn path(task: &MapTask, attempt: &Attempt) -> PathBuf {
     attempt.folder.join(format!("map-{}-{:016x}", task.number, attempt.attempt))
 }
 

@@ -23,11 +23,11 @@ use crate::input::{BatchReader, Part};
 
 pub use crate::api::counters::Counters;
 pub use crate::storage::directories::make_folder;
-pub(crate) use line_sink::write as write_output;
+
 pub use map::{MapFigures, MapOutput};
-pub(crate) use map::{begin as map_spiller, finish as finish_map, lines, selection};
+pub(crate) use map::{begin as map_spiller, finish as finish_map, lines, selection, write_output};
 pub use monitor::{Monitor, Unwatched};
-pub(crate) use output::put_in_place;
+
 pub use output::{commit, output_name};
 pub use program::{Compiled, Program};
 pub(crate) use reduce::run_with as reduce_with;

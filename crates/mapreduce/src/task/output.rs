@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::error::TaskError;
 use crate::output::names::Names;
-use crate::storage::directories::sync_directory;
+use crate::storage::directories::{put_in_place, sync_directory};
 
 /// Returns the default name of the output file of reduce task `reduce`.
 pub fn output_name(reduce: u32) -> String {
@@ -59,12 +59,5 @@ impl Drop for OutputFile {
 pub fn commit(temporary: &Path, folder: &Path, reduce: u32) -> io::Result<PathBuf> {
     let path = put_in_place(temporary, folder, &output_name(reduce))?;
     sync_directory(folder)?;
-    Ok(path)
-}
-
-/// Renames an output file to `name` in `folder`. The caller must sync the directory.
-pub(crate) fn put_in_place(temporary: &Path, folder: &Path, name: &str) -> io::Result<PathBuf> {
-    let path = folder.join(name);
-    fs::rename(temporary, &path)?;
     Ok(path)
 }

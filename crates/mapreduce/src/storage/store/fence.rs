@@ -12,9 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::mark::Mark;
 use super::to_io_error;
 
-/// The prefix of a mark's value once its output is complete.
-pub(super) const DONE: &[u8] = b"done";
-
 /// The number of keys deleted per request.
 const KEYS: usize = 2048;
 /// The number of marks read per request.

@@ -4,7 +4,11 @@ use std::collections::BTreeSet;
 
 use kontiki_types::{SLOTS, Slot};
 
-use super::fence::DONE;
+/// The prefix of a mark's value once its output is complete.
+pub(super) const DONE: &[u8] = b"done";
+
+/// The suffix of a mark's state after a takeover.
+const AGAIN: &[u8] = b" again";
 
 /// The separator before the slot bitmap, in which slot 0 is the first byte's lowest bit.
 const SLOTS_FOLLOW: u8 = b'\n';
@@ -47,8 +51,6 @@ impl Mark {
         }
     }
 }
-
-const AGAIN: &[u8] = b" again";
 
 #[cfg(test)]
 mod tests {

@@ -77,6 +77,15 @@ impl StoreUrl {
     }
 }
 
+/// The outcome of a fenced write.
+#[derive(Debug, PartialEq, Eq)]
+enum WriteOutcome {
+    All,
+    /// The write was fenced off by another attempt or by the end of the job, or its outcome is
+    /// unknown.
+    Superseded,
+}
+
 /// The credentials and TLS settings for connecting to a store.
 pub type Access = (Option<Secret>, Option<Tls>);
 

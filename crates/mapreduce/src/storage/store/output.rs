@@ -29,9 +29,10 @@ use kontiki_client::{Client, Compare, GroupView, Op, OpResult, Opened, Version};
 use kontiki_types::Slot;
 use kontiki_wal::random_u64;
 
-use super::fence::{DONE, Fence};
+use super::fence::Fence;
+use super::mark::DONE;
 use super::sharded::{self, BySlot};
-use super::{StoreUrl, block_on, client, is_transient, lines, to_io_error};
+use super::{StoreUrl, WriteOutcome, block_on, client, is_transient, lines, to_io_error};
 
 /// The target size of one write, which is far below the entry size limit.
 const WRITE_BYTES: usize = 512 << 10;
@@ -57,15 +58,6 @@ pub(crate) struct PreparedKeys {
     is_done: bool,
     /// The per-slot fencing state, in a sharded store.
     by_slot: Option<BySlot>,
-}
-
-/// The outcome of a fenced write.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum WriteOutcome {
-    All,
-    /// The write was fenced off by another attempt or by the end of the job, or its outcome is
-    /// unknown.
-    Superseded,
 }
 
 impl KeysOutput {

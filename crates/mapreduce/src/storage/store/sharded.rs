@@ -24,8 +24,7 @@ use tokio::task::JoinSet;
 
 use super::fence::{Fence, taker, value};
 use super::mark::Mark;
-use super::output::WriteOutcome;
-use super::{is_transient, to_io_error};
+use super::{WriteOutcome, is_transient, to_io_error};
 
 /// The number of bytes to buffer before writing to their slots. Larger batches need fewer writes.
 pub(super) const WRITE_BYTES: usize = 8 << 20;
