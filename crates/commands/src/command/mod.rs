@@ -37,18 +37,18 @@ pub(crate) mod server;
 pub mod table;
 pub mod txn;
 pub(crate) mod types;
+pub(crate) mod slot_ranges;
+pub(crate) mod dispatch;
 
 use bytes::Bytes;
 
 pub use framework::error::{unknown, wrong_arity, wrong_subcommand};
-pub use framework::execute::no_steward;
-pub use framework::log_format::CommandList;
-pub use framework::parsed::{
-    Command, Cost, Gather, Parsed, Read, ReadCommand, Shared, Spread, Write, WriteCommand,
-};
-pub use framework::parsed::{FEW, LARGE};
+pub use dispatch::execute::no_steward;
+pub use dispatch::log_format::CommandList;
+pub use framework::traits::{Command, Cost, Gather, Parsed, Read, ReadCommand, Shared, Spread, Write, WriteCommand};
+pub use framework::traits::{FEW, LARGE};
 pub use generic::deadline::{Deadline, Expiry};
-pub use generic::slot_ranges::SlotRanges;
+pub use slot_ranges::SlotRanges;
 pub use generic::{dump, expiry, keys, keyspace, sort};
 pub use kontiki_values::codec::{DecodeError, VERSION};
 pub use numeric::long_double::Extended;
@@ -56,7 +56,7 @@ pub use numeric::text::format_f64;
 pub use scripting::{functions, no_writes, scripts};
 pub use server::users;
 pub use table::{blocking, parse, parse_in};
-pub use types::blocking::Blocking;
+pub use types::lists::blocking::Blocking;
 pub use types::{
     bit_fields, bits, geo, hashes, hyperloglog, lcs, lists, numbers, sets, sorted_sets, streams,
     strings,
@@ -73,20 +73,20 @@ const TABLES: &[&[&table::Entry]] = &[
     types::bit_fields::COMMANDS,
     types::hashes::COMMANDS,
     types::lists::COMMANDS,
-    types::blocking::COMMANDS,
+    types::lists::blocking::COMMANDS,
     types::sorted_sets::blocking::COMMANDS,
     types::sets::members::COMMANDS,
     types::sets::combine::COMMANDS,
-    types::sorted_sets::adding::COMMANDS,
+    types::sorted_sets::add::COMMANDS,
     types::sorted_sets::members::COMMANDS,
-    types::sorted_sets::select::COMMANDS,
-    types::sorted_sets::span::COMMANDS,
+    types::sorted_sets::range_query::COMMANDS,
+    types::sorted_sets::count_remove::COMMANDS,
     types::sorted_sets::pop::COMMANDS,
     types::sorted_sets::combine::COMMANDS,
     types::streams::COMMANDS,
     generic::sort::COMMANDS,
     types::hyperloglog::COMMANDS,
-    types::geo::places::COMMANDS,
+    types::geo::members::COMMANDS,
     types::geo::search::COMMANDS,
     generic::keys::COMMANDS,
     generic::dump::COMMANDS,

@@ -25,7 +25,6 @@
 
 pub mod blob;
 pub mod hash;
-mod link;
 pub mod list;
 pub(crate) mod members;
 pub mod pages;

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 
-use super::link::{Link, NodeRef, Reader};
+use super::tree::link::{Link, NodeRef, Reader};
 use super::tree::{Child, Node, Rank, Tree, WIDTH};
 use crate::BadBytes;
 use crate::encoding::{Cursor, put_varint};

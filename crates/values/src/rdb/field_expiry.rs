@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::packed::Packing;
+use super::compact::Packing;
 use super::{Reader, types};
 use crate::BadBytes;
 

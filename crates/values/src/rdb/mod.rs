@@ -16,7 +16,7 @@ mod crc64;
 mod field_expiry;
 mod file;
 mod lzf;
-mod packed;
+mod compact;
 mod reader;
 mod stream;
 #[cfg(test)]
@@ -33,7 +33,7 @@ use crate::collection::set::Set;
 use crate::collection::sorted_set::{Scored, SortedSet};
 use crate::{BadBytes, Value};
 pub use file::{Format, Item, Record, VERSION_BYTES, item, version};
-use packed::Packing;
+use compact::Packing;
 pub use reader::Reader;
 use reader::read_f64;
 pub use unsupported::Unsupported;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::lzf;
-use super::packed::Packing;
+use super::compact::Packing;
 use crate::BadBytes;
 use crate::integer::format_i64;
 

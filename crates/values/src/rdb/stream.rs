@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::packed::{Packing, backward_length};
+use super::compact::{Packing, backward_length};
 use super::writer::{put_length, put_string};
 use super::{Reader, types};
 use crate::BadBytes;

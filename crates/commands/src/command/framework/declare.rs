@@ -4,8 +4,8 @@
 //! [`WriteCommand`]. The request that parses to it, including its name and documentation, is
 //! described by an [`Entry`](super::entry::Entry).
 
-pub(crate) use super::parsed::{Cost, FEW, Gather, LARGE, ReadCommand, Spread, WriteCommand};
-use super::parsed::{Read, Write};
+pub(crate) use super::traits::{Cost, FEW, Gather, LARGE, ReadCommand, Spread, WriteCommand};
+use super::traits::{Read, Write};
 use bytes::Bytes;
 use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Reader};
@@ -18,7 +18,7 @@ pub(crate) struct CommandEncoding {
     pub(crate) tag: u8,
     /// The lowest cluster version whose replicas can decode the tag.
     pub(crate) level: ClusterVersion,
-    /// See [`Command::is_long`](super::parsed::Command::is_long).
+    /// See [`Command::is_long`](super::traits::Command::is_long).
     pub(crate) is_long: bool,
     pub(crate) take: Decoder,
 }

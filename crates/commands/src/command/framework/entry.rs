@@ -6,7 +6,7 @@ use super::args::Parser;
 use super::declare::{CommandEncoding, Declared};
 pub use super::flags::{Category, Flag, Group};
 use crate::command::numeric::text;
-use crate::command::types::blocking::BlockingParser;
+use crate::command::types::lists::blocking::BlockingParser;
 
 /// One command or subcommand.
 #[derive(Debug)]

@@ -5,5 +5,4 @@ pub mod dump;
 pub mod expiry;
 pub mod keys;
 pub mod keyspace;
-pub(crate) mod slot_ranges;
 pub mod sort;

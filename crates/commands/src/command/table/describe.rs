@@ -8,7 +8,7 @@ use super::{
     resolve, syntax,
 };
 use crate::command::framework::error;
-use crate::command::framework::parsed::{Parsed, Write};
+use crate::command::framework::traits::{Parsed, Write};
 use crate::command::glob;
 
 /// Executes COMMAND or one of its subcommands. `args` excludes the word COMMAND.

@@ -18,7 +18,7 @@ use kontiki_values::{BadBytes, Kind, Reply};
 use super::steps::{TransferredValue, whole, written_bytes};
 use crate::budget::{ELEMENT_STEPS, logical_bytes};
 use crate::command::framework::error;
-use crate::command::generic::slot_ranges::{SlotRanges, list, ranges, split};
+use crate::command::slot_ranges::{SlotRanges, list, ranges, split};
 use crate::{Access, AccessMut, Record};
 
 /// The prefix of the group-wide lock keys. A number follows, which is the hash tag and determines

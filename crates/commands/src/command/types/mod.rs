@@ -2,7 +2,6 @@
 
 pub mod bit_fields;
 pub mod bits;
-pub(crate) mod blocking;
 pub(crate) mod element_scan;
 pub mod geo;
 pub mod hashes;

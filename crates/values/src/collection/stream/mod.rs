@@ -4,7 +4,7 @@ mod block;
 mod group;
 mod id;
 mod pending_parts;
-mod progress;
+mod lag;
 
 use std::ops::Range;
 use std::sync::Arc;

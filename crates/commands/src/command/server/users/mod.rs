@@ -11,7 +11,7 @@
 //! `default` is not stored here. Its password comes from the node configuration, and it has full
 //! permissions.
 
-mod rights;
+mod selector;
 mod user;
 
 use std::collections::BTreeMap;
@@ -29,8 +29,8 @@ use crate::command::framework::{error, typed};
 use crate::command::scripting::{functions, scripts};
 use crate::{Access, AccessMut};
 
-pub use rights::Denied;
-use rights::RuleOrigin;
+pub use selector::Denied;
+use selector::RuleOrigin;
 pub use user::User;
 
 pub(crate) const COMMANDS: &[&Entry] = &[&ACL];

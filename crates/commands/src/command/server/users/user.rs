@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_values::Reply;
 use sha2::{Digest, Sha256};
 
-use super::rights::{Denied, RuleOrigin, SYNTAX, Selector};
+use super::selector::{Denied, RuleOrigin, SYNTAX, Selector};
 use crate::command::framework::entry::Entry;
 use crate::command::framework::error;
 

@@ -11,7 +11,7 @@ use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::parsed::short_search_max;
+use crate::command::framework::traits::short_search_max;
 use crate::command::framework::typed::{self, look_up};
 use crate::command::types::lists::at_least;
 use crate::command::types::strings::length;

@@ -12,7 +12,7 @@ use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::typed::{bulk, collection};
 use crate::command::generic::keyspace::name;
-use crate::command::types::blocking::{Blocking, timeout};
+use crate::command::types::lists::blocking::{Blocking, timeout};
 use crate::command::types::lists::{counted_keys, pop_count};
 use crate::{Access, AccessMut};
 

@@ -1,13 +1,13 @@
 //! Sorted set commands.
 
-pub(crate) mod adding;
+pub(crate) mod add;
 pub(crate) mod blocking;
 pub(crate) mod combine;
 pub(crate) mod members;
 pub(crate) mod pop;
 pub(crate) mod range;
-pub(crate) mod select;
-pub(crate) mod span;
+pub(crate) mod range_query;
+pub(crate) mod count_remove;
 
 use kontiki_values::Reply;
 use kontiki_values::collection::sorted_set::Scored;

@@ -1,5 +1,7 @@
 //! List commands.
 
+pub(crate) mod blocking;
+
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -11,7 +13,7 @@ use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
-use crate::command::framework::parsed::short_search_max;
+use crate::command::framework::traits::short_search_max;
 use crate::command::framework::typed::{bulk, collection, extend, keep, look_up};
 use crate::command::generic::keyspace::name;
 use crate::command::numeric::text;

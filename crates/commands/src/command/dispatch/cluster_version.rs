@@ -9,10 +9,10 @@ use kontiki_types::{ClusterVersion, split_key};
 use kontiki_values::collection::stream::PENDING_PARTS;
 use kontiki_values::{Kind, Reply};
 
-use super::parsed::{Parsed, Read, Write};
+use crate::command::framework::traits::{Parsed, Read, Write};
 use crate::command::generic::keys::ObjectUse;
 use crate::command::generic::keyspace::ScanRequest;
-use crate::command::table::forms;
+use crate::command::table::tags;
 use crate::command::types::lcs::RefusedLcs;
 
 impl Parsed {
@@ -36,7 +36,7 @@ impl Write {
     /// commands are opaque here, so only the ownership component knows their real requirement.
     pub fn level(&self) -> ClusterVersion {
         let form = match self {
-            Self::Data(command) => forms::write_level(command.tag()),
+            Self::Data(command) => tags::write_level(command.tag()),
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => highest(commands),
             Self::PutIfVersion { .. } | Self::FlushSlots { .. } | Self::Steward { .. } => {
                 ClusterVersion::FIRST
@@ -56,7 +56,7 @@ impl Read {
     /// Returns the cluster version that a group needs to execute the command.
     pub fn level(&self) -> ClusterVersion {
         let form = match self {
-            Self::Data(command) => forms::read_level(command.tag()),
+            Self::Data(command) => tags::read_level(command.tag()),
             Self::Answer(reply) => version_of_reply(reply),
             Self::IfLive { .. }
             | Self::Versions { .. }

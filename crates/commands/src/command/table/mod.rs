@@ -8,10 +8,10 @@
 //! notes.
 
 mod describe;
-pub(super) mod forms;
+pub(super) mod tags;
 mod index;
 mod limits;
-mod page;
+mod reference;
 mod syntax;
 mod validate;
 
@@ -22,15 +22,15 @@ pub(super) use describe::key_flags;
 pub use describe::{command, help};
 pub use index::CommandId;
 pub use limits::check_local_limits;
-pub use page::page;
+pub use reference::page;
 
 use super::framework::args::Args;
 pub use super::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use super::framework::error::{self, unknown, wrong_arity};
-use super::framework::parsed::{Parsed, Read, Spread};
+use super::framework::traits::{Parsed, Read, Spread};
 use super::scripting::functions::Fcall;
 use super::scripting::scripts::Eval;
-use super::types::blocking::Blocking;
+use super::types::lists::blocking::Blocking;
 use kontiki_values::Reply;
 
 /// Returns all top-level commands. Subcommands are nested in their containers.

@@ -15,7 +15,7 @@
 use bytes::Bytes;
 use kontiki_values::Reply;
 
-use super::lists::{End, LMove, PopFirst, counted_keys, end, pop_count};
+use super::{End, LMove, PopFirst, counted_keys, end, pop_count};
 use crate::Access;
 use crate::command::framework::args::Args;
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};

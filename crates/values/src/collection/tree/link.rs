@@ -3,11 +3,11 @@
 use std::fmt::Debug;
 use std::sync::{Arc, OnceLock};
 
-use super::tree::Node;
+use super::Node;
 
 /// A pointer to a node, which may still have to be loaded from its page.
 #[derive(Clone, Debug)]
-pub(super) enum Link<T> {
+pub(crate) enum Link<T> {
     Read(Arc<Node<T>>),
     /// A lazily loaded node. Shared between copies of the tree, so that its page is read only once.
     Unread(Arc<Unread<T>>),
@@ -15,7 +15,7 @@ pub(super) enum Link<T> {
 
 /// See [`Link::Unread`].
 #[derive(Debug)]
-pub(super) struct Unread<T> {
+pub(crate) struct Unread<T> {
     node: OnceLock<Arc<Node<T>>>,
     place: NodeRef,
     reader: Arc<dyn Reader<T>>,
@@ -23,27 +23,27 @@ pub(super) struct Unread<T> {
 
 /// A reference to a node's page.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NodeRef {
+pub(crate) struct NodeRef {
     /// The page number.
-    pub(super) page: u64,
+    pub(crate) page: u64,
     /// The number of items in the subtree.
-    pub(super) count: usize,
+    pub(crate) count: usize,
     /// The node's depth, 0 for the root.
-    pub(super) depth: usize,
+    pub(crate) depth: usize,
 }
 
 /// A loader of nodes.
-pub(super) trait Reader<T>: Debug + Send + Sync {
+pub(crate) trait Reader<T>: Debug + Send + Sync {
     /// Loads a node. Returns an empty leaf if its page cannot be read.
     fn read(self: Arc<Self>, place: NodeRef) -> Node<T>;
 }
 
 impl<T: Clone> Link<T> {
-    pub(super) fn unread(place: NodeRef, reader: Arc<dyn Reader<T>>) -> Self {
+    pub(crate) fn unread(place: NodeRef, reader: Arc<dyn Reader<T>>) -> Self {
         Self::Unread(Arc::new(Unread { node: OnceLock::new(), place, reader }))
     }
 
-    pub(super) fn get(&self) -> &Arc<Node<T>> {
+    pub(crate) fn get(&self) -> &Arc<Node<T>> {
         match self {
             Self::Read(node) => node,
             Self::Unread(unread) => {
@@ -53,7 +53,7 @@ impl<T: Clone> Link<T> {
     }
 
     /// Returns the node for modification, cloning it first if it is shared.
-    pub(super) fn own(&mut self) -> &mut Node<T> {
+    pub(crate) fn own(&mut self) -> &mut Node<T> {
         let read = Arc::clone(self.get());
         *self = Self::Read(read);
         match self {
@@ -62,7 +62,7 @@ impl<T: Clone> Link<T> {
         }
     }
 
-    pub(super) fn into_node(self) -> Node<T> {
+    pub(crate) fn into_node(self) -> Node<T> {
         let node = Arc::clone(self.get());
         drop(self);
         Arc::unwrap_or_clone(node)

@@ -9,7 +9,7 @@ use super::index::same;
 use super::{CommandId, Entry, Flag};
 use crate::command::TABLES;
 use crate::command::framework::declare::{CommandEncoding, Decoder};
-use crate::command::framework::parsed::{Read, Write};
+use crate::command::framework::traits::{Read, Write};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
 type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use kontiki_types::Slot;
 use kontiki_values::Value;
 
-use super::layer::{self, KeyRead};
+use super::overlay::{self, KeyRead};
 use super::{Speculation, SpeculationFailure, live};
 use crate::command::generic::expiry::{Expire, Persist, Ttl};
 use crate::command::generic::keys::{Copy, Exists, Move, Rename, Type};
@@ -37,7 +37,7 @@ impl Speculation<'_> {
             let known = self.as_of.get();
             if known.is_some_and(|known| known != applied) {
                 let own = self.reads.borrow();
-                let holds = |reads: &layer::ReadSet| reads.validate(state, self.now);
+                let holds = |reads: &overlay::ReadSet| reads.validate(state, self.now);
                 if !holds(&self.earlier.reads) || !holds(&own) {
                     return;
                 }
@@ -57,7 +57,7 @@ impl Speculation<'_> {
         if let Some(record) = self.foreign.get(key) {
             return record.clone().filter(|record| record.expires.is_none_or(|at| at > self.now));
         }
-        let known = |reads: &layer::ReadSet| reads.keys.get(key).cloned();
+        let known = |reads: &overlay::ReadSet| reads.keys.get(key).cloned();
         let known = known(&self.reads.borrow()).or_else(|| known(&self.earlier.reads));
         if let Some(seen) = known.filter(KeyRead::is_cached) {
             return seen.record;

@@ -9,12 +9,14 @@
 //! A page that cannot be read leaves a *hole*: a node without items. All operations tolerate holes,
 //! and the command's result is discarded.
 
+pub(crate) mod link;
+
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::link::Link;
+use super::tree::link::Link;
 use super::pages::{Home, PageMark, Part};
 
 /// The maximum number of entries per node.

@@ -18,8 +18,8 @@
 //!   state. The entry then takes effect only if it directly follows the entry that the state was
 //!   read at.
 
-mod layer;
-mod read_set;
+mod overlay;
+mod reads;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,7 +43,7 @@ use crate::command::{LASTING, Parsed, ScanPosition, Write};
 use crate::{
     Access, AccessMut, Body, Decision, Meter, Proposal, Record, Run, ScriptEffects, WriteRequest,
 };
-use layer::{Overlay, PendingWrite};
+use overlay::{Overlay, PendingWrite};
 
 /// The applied state that a speculative execution reads.
 pub trait Base {
@@ -208,7 +208,7 @@ pub struct Speculation<'a> {
     /// The changes and read set of the batch's earlier writes.
     earlier: Overlay,
     /// The current write's read set. Its changes, effect commands and messages follow.
-    reads: RefCell<layer::ReadSet>,
+    reads: RefCell<overlay::ReadSet>,
     changes: Overlay,
     commands: Vec<Write>,
     messages: Vec<Emitted>,
@@ -337,7 +337,7 @@ impl<'a> Speculation<'a> {
         let aborted = self.aborted.take().or_else(|| self.usage.refusal());
         if aborted.is_some() {
             // An abort does not depend on the reads, so there is nothing to validate.
-            *self.reads.get_mut() = layer::ReadSet::default();
+            *self.reads.get_mut() = overlay::ReadSet::default();
         }
         // An aborted write, or one with missing keys, has only a reply and no effects.
         if let Some(instead) = aborted.or_else(|| lacks.then(|| missing.reply())) {
@@ -385,7 +385,7 @@ impl<'a> Speculation<'a> {
         if self.runs.is_empty() {
             return None;
         }
-        let layer::ReadSet { keys, versions, scripts, whole } = self.earlier.reads;
+        let overlay::ReadSet { keys, versions, scripts, whole } = self.earlier.reads;
         let scripts = scripts.into_iter().collect();
         let keys = keys.into_iter().map(|(key, seen)| (key, seen.version)).collect();
         let directly_after = self.as_of.get().filter(|_| whole);
@@ -493,7 +493,7 @@ impl<'a> Speculation<'a> {
     /// has written it may finish, so that a worker can pop a job and then update its counters.
     pub fn carry_out(&mut self, command: &Parsed) -> Reply {
         let usage = Rc::clone(&self.usage);
-        self.is_opaque = read_set::is_opaque(command);
+        self.is_opaque = reads::is_opaque(command);
         let reply = usage.refusal().unwrap_or_else(|| {
             usage.script_call(matches!(command, Parsed::Write(_)), || self.call(command))
         });

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_types::{LogTime, Slot};
 
-use super::parsed::{Cost, Parsed, Read, Spread, Write, WriteCommand};
-use crate::command::table::forms;
+use crate::command::framework::traits::{Cost, Parsed, Read, Spread, Write, WriteCommand};
+use crate::command::table::tags;
 use crate::{Access, TxnStep};
 
 impl Parsed {
@@ -180,7 +180,7 @@ impl Write {
     /// disk, such a store still accepts writes that need hardly any space.
     pub fn needs_memory(&self) -> bool {
         match self {
-            Self::Data(command) => forms::needs_memory(command.tag()),
+            Self::Data(command) => tags::needs_memory(command.tag()),
             Self::InDatabase { write, .. } => write.needs_memory(),
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => {
                 let mut writes = commands.iter().filter_map(|command| match command {

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kontiki_types::{ClientId, LogTime, Slot};
 use kontiki_values::{Kind, Reply};
 
-use crate::command::generic::slot_ranges::SlotRanges;
+use crate::command::slot_ranges::SlotRanges;
 use crate::{Access, AccessMut, TxnStep};
 
 /// A parsed request.

@@ -14,7 +14,7 @@ use crate::command::framework::declare::{ReadCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
 use crate::command::framework::typed::look_up;
-use crate::command::types::sorted_sets::adding::{Change, ZAdd, ZAddAnswer};
+use crate::command::types::sorted_sets::add::{Change, ZAdd, ZAddAnswer};
 use crate::command::types::strings::Condition;
 
 pub(in crate::command) const COMMANDS: &[&Entry] = &[&GEOADD, &GEODIST, &GEOHASH, &GEOPOS];

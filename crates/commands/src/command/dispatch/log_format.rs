@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kontiki_values::codec::{DecodeError, Field, Reader, VERSION, decode, tagged};
 
-use super::parsed::{Parsed, Read, Write};
-use crate::command::table::forms;
+use crate::command::framework::traits::{Parsed, Read, Write};
+use crate::command::table::tags;
 
 /// The tag of a slot ownership write.
 const OWNERSHIP_TAG: u8 = 24;
@@ -57,7 +57,7 @@ tagged!(Write, "write", {
     26 => PutForm { key, kind, form, expires, before }
     150 => InDatabase { database, write }
     230 => Joint { step }
-} else Data forms::write);
+} else Data tags::write);
 
 tagged!(Read, "read", {
     1 => Answer { 0: reply }
@@ -75,7 +75,7 @@ tagged!(Read, "read", {
     230 => Unsettled {}
     231 => Dated { reads, watched }
     232 => Values { keys }
-} else Data forms::read);
+} else Data tags::read);
 
 /// The encoding of a command nested in a transaction.
 impl Field for Parsed {

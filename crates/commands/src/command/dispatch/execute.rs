@@ -8,12 +8,12 @@ use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::{Kind, Reply, Value};
 
-use super::error;
-use super::parsed::{Parsed, Read, Write};
+use crate::command::framework::error;
+use crate::command::framework::traits::{Parsed, Read, Write};
 use crate::budget::logical_bytes;
-use crate::command::generic::slot_ranges;
+use crate::command::slot_ranges;
 use crate::command::txn::steps::{TransferredValue, Values};
-use crate::command::types::blocking;
+use crate::command::types::lists::blocking;
 use crate::{Access, AccessMut, EventClass, Record};
 
 impl Write {

@@ -10,7 +10,7 @@ use kontiki_types::Slot;
 use kontiki_values::Reply;
 use kontiki_values::position::ScanPosition;
 
-use super::keyspace::list_key;
+use super::generic::keyspace::list_key;
 use crate::{Access, AccessMut};
 
 /// Sorted, disjoint, inclusive slot ranges.

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::parsed::{Cost, Parsed, Write};
+use crate::command::framework::traits::{Cost, Parsed, Write};
 use crate::TxnStep;
-use crate::command::table::forms;
+use crate::command::table::tags;
 
 /// The tags of EXEC and of native transactions.
 const TRANSACTION_TAGS: [u8; 2] = [20, 21];
@@ -21,7 +21,7 @@ const MANY: usize = 128;
 impl Write {
     /// Returns whether an encoded write may be, or may contain, a long write.
     pub(crate) fn may_take_long(encoded: &[u8]) -> bool {
-        encoded.get(1).is_some_and(|tag| forms::is_long(*tag) || TRANSACTION_TAGS.contains(tag))
+        encoded.get(1).is_some_and(|tag| tags::is_long(*tag) || TRANSACTION_TAGS.contains(tag))
             || TxnStep::is_encoded_decision(encoded)
             || TxnStep::is_encoded_hold(encoded)
     }

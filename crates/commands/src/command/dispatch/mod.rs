@@ -1,0 +1,7 @@
+//! Operations on any parsed command: execution, log encoding, and the properties that routing needs.
+
+pub(crate) mod cluster_version;
+pub(crate) mod execute;
+pub(crate) mod log_format;
+pub(crate) mod long_writes;
+pub(crate) mod properties;
