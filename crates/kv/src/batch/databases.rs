@@ -7,7 +7,7 @@ use kontiki_types::{PAGE_MARK, SYSTEM_DATABASE, Slot, split_key};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Store, layout};
 
-use super::{Batch, tracked};
+use super::{Batch, dirty_keys};
 use crate::MachineError;
 use crate::state::database_keys::DatabaseKeys;
 use crate::state::overlay::{Merged, each_row};

@@ -15,7 +15,7 @@ use kontiki_values::page_key::PageKey;
 use kontiki_values::value::WithPages;
 use kontiki_values::{Kind, Row, Store, Value};
 
-use super::{Batch, tracked};
+use super::{Batch, dirty_keys};
 use crate::MachineError;
 use crate::state::overlay::{Merged, Rows};
 
