@@ -13,6 +13,7 @@ use crate::rpc::proto::coordinator_client::CoordinatorClient;
 use crate::rpc::proto::{
     JobId, JobStatus, MapOutputsRequest, StatusRequest, SubmitRequest, WaitRequest,
 };
+use crate::runtime::run_blocking;
 use crate::storage::store;
 use crate::worker::{MapOutputs, PeerConnections};
 
@@ -159,7 +160,7 @@ impl Client {
     ) -> Result<JobStatus, ClientError> {
         let _views = store::keep(&description.maps, true);
         let fenced = description.clone();
-        let fenced = tokio::task::spawn_blocking(move || fenced.fenced()).await;
+        let fenced = run_blocking(move || fenced.fenced()).await;
         let description = &fenced.map_err(std::io::Error::other)??;
         let job = self.submit(description, options).await?;
         let mut reached = std::time::Instant::now();
@@ -176,7 +177,7 @@ impl Client {
         let is_done = ended.as_ref().is_ok_and(|status| status.state == JOB_DONE);
         let (work, outputs) = (description.work(), description.outputs());
         let destination = description.destination();
-        let cleaned = tokio::task::spawn_blocking(move || {
+        let cleaned = run_blocking(move || {
             if let Some(work) = work {
                 // Best effort: leftovers are unused, and their name marks them as temporary.
                 let _ = std::fs::remove_dir_all(work);

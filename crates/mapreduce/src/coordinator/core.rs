@@ -18,6 +18,7 @@ use super::journal::{AnyJournal, JournalError};
 use super::status;
 use super::timeline::Timeline;
 use crate::runtime::clock::now;
+use crate::runtime::spawn_thread;
 
 /// The capacity of the call queue. When it is full, calls are rejected and the caller retries.
 const QUEUE: usize = 16 << 10;
@@ -96,7 +97,7 @@ pub(super) fn start(
         stopped: false,
         timeline: Timeline::default(),
     };
-    std::thread::Builder::new().name("coordinator".into()).spawn(move || {
+    spawn_thread("coordinator".into(), move || {
         if let Err(error) = core.run(&calls) {
             let _ = failed.send(error);
         }

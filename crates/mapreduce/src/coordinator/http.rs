@@ -14,6 +14,7 @@ use tokio::net::TcpListener;
 
 use super::core::CoreHandle;
 use super::{pages, status};
+use crate::runtime::run_blocking;
 
 #[derive(Clone)]
 struct Pages {
@@ -95,5 +96,5 @@ async fn past(State(pages): State<Pages>, Path(job): Path<String>) -> Response {
 async fn read_history(pages: &Pages, job: &str) -> Option<Vec<u8>> {
     let job = job.trim_end_matches(".json").parse::<JobId>().ok()?;
     let path = pages.history.as_ref()?.join(format!("{job}.json"));
-    tokio::task::spawn_blocking(move || std::fs::read(path)).await.ok()?.ok()
+    run_blocking(move || std::fs::read(path)).await.ok()?.ok()
 }

@@ -28,6 +28,7 @@ use crate::rpc::access::Security;
 use crate::rpc::proto::MESSAGE_BYTES_MAX;
 use crate::rpc::proto::coordinator_server::CoordinatorServer;
 use crate::runtime::clock::now;
+use crate::runtime::spawn;
 use journal::{AnyJournal, DiskJournal, JournalError, StoreJournal};
 use service::Service;
 
@@ -211,7 +212,7 @@ impl Listeners {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (stop, stopped) = oneshot::channel::<()>();
-        tokio::spawn(async move {
+        spawn(async move {
             let stopped = async {
                 let _ = stopped.await;
             };
@@ -234,7 +235,7 @@ impl Listeners {
         let (core, failure) = started.map_err(CoordinatorError::Start)?;
         let _ = self.core.set(core.clone());
         let http = self.http.as_ref().map(|(address, _)| *address);
-        let pages = |(_, listener)| tokio::spawn(http::serve(listener, core.clone(), self.history));
+        let pages = |(_, listener)| spawn(http::serve(listener, core.clone(), self.history));
         let http_server = self.http.map(pages);
         Ok(Coordinator {
             address: self.address,

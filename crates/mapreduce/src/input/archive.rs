@@ -18,20 +18,23 @@ pub(super) trait Archive: Send {
 }
 
 /// The concatenation of an archive's members, each decoded by `unpack` and newline-terminated.
-pub(super) struct Files<A, U> {
-    archive: A,
-    unpack: U,
+pub(super) struct Files {
+    archive: Box<dyn Archive>,
+    unpack: Box<dyn FnMut(Stream) -> io::Result<Stream> + Send>,
     file: Option<Stream>,
     last: u8,
 }
 
-impl<A: Archive, U: FnMut(Stream) -> io::Result<Stream>> Files<A, U> {
-    pub(super) fn new(archive: A, unpack: U) -> Self {
-        Files { archive, unpack, file: None, last: b'\n' }
+impl Files {
+    pub(super) fn new(
+        archive: impl Archive + 'static,
+        unpack: impl FnMut(Stream) -> io::Result<Stream> + Send + 'static,
+    ) -> Self {
+        Files { archive: Box::new(archive), unpack: Box::new(unpack), file: None, last: b'\n' }
     }
 }
 
-impl<A: Archive, U: FnMut(Stream) -> io::Result<Stream>> Read for Files<A, U> {
+impl Read for Files {
     fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
         loop {
             if let Some(file) = &mut self.file {

@@ -26,7 +26,7 @@ pub fn expand(pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
     };
     let parts: Vec<&[u8]> = rest.split(|byte| *byte == b'/').collect();
     descend(root.to_vec(), &parts, &mut found)?;
-    found.sort();
+    found.sort_unstable();
     found.dedup();
     Ok(found)
 }

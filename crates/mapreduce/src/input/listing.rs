@@ -30,30 +30,30 @@ fn display_name(name: &[u8]) -> String {
 pub fn list<I: AsRef<[u8]>>(inputs: &[I]) -> Result<Vec<InputFile>, InputError> {
     let mut files = Vec::new();
     for input in inputs {
-        let input = input.as_ref();
-        if is_store(input) {
-            files.extend(store::list(input)?);
-            continue;
-        }
-        if is_url(input) {
-            add_objects(input, &mut files)?;
-            continue;
-        }
-        let literal = fs::symlink_metadata(path_of(input)).is_ok();
-        if literal || !glob::is_pattern(input) {
-            add(input, &mut files)?;
-            continue;
-        }
-        let unreadable = |source| InputError::Unreadable { name: display_name(input), source };
-        let names = glob::expand(input).map_err(unreadable)?;
-        if names.is_empty() {
-            return Err(InputError::NoMatch(display_name(input)));
-        }
-        for name in names {
-            add(&name, &mut files)?;
-        }
+        add_input(input.as_ref(), &mut files)?;
     }
     Ok(files)
+}
+
+/// Adds the files that one input refers to.
+fn add_input(input: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
+    if is_store(input) {
+        files.extend(store::list(input)?);
+        return Ok(());
+    }
+    if is_url(input) {
+        return add_objects(input, files);
+    }
+    let is_literal = fs::symlink_metadata(path_of(input)).is_ok();
+    if is_literal || !glob::is_pattern(input) {
+        return add(input, files);
+    }
+    let unreadable = |source| InputError::Unreadable { name: display_name(input), source };
+    let names = glob::expand(input).map_err(unreadable)?;
+    if names.is_empty() {
+        return Err(InputError::NoMatch(display_name(input)));
+    }
+    names.iter().try_for_each(|name| add(name, files))
 }
 
 /// Adds a single object, the objects under a prefix, or the objects that match a pattern.
@@ -205,7 +205,7 @@ fn add_directory(folder: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputE
             names.push(name);
         }
     }
-    names.sort();
+    names.sort_unstable();
     for name in names {
         let mut path = folder.to_vec();
         if !path.ends_with(b"/") {

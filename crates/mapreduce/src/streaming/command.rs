@@ -169,8 +169,8 @@ impl Child {
         command: &str,
         variables: &Variables,
         monitor: &dyn Monitor,
-        feed: impl FnOnce(Stdin<'_>) -> Result<(), TaskError> + Send,
-        take: impl FnOnce(&mut dyn Read) -> Result<(), TaskError>,
+        feed: &mut (dyn FnMut(Stdin<'_>) -> Result<(), TaskError> + Send),
+        take: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
     ) -> Result<Counters, TaskError> {
         if monitor.is_cancelled() {
             return Err(TaskError::Cancelled);

@@ -52,9 +52,8 @@ use crate::task::{
     Attempt, Counters, MapFigures, MapOutput, Monitor, Program, ReduceOutput, ReduceTask,
     Selection, Unwatched, finish_map, lines, map_spiller, reduce_with, selection, write_output,
 };
-use command::{Child, Variables};
-
 use activity::Stdin;
+use command::{Child, Variables};
 pub use command::{LOGS, TIME_LIMIT, check_command};
 pub use fields::Fields;
 pub use files::{FILES_BYTES_MAX, ShippedFile};
@@ -151,7 +150,7 @@ impl Streaming {
         monitor: &dyn Monitor,
         selection: &mut Selection<'_>,
         figures: &mut MapFigures,
-        mut take: impl FnMut(&mut dyn Read) -> Result<(), TaskError>,
+        take: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
     ) -> Result<Counters, TaskError> {
         let mut variables = Variables::of_map(task, attempt, &self.commands)?;
         let mut counters = Counters::default();
@@ -170,7 +169,7 @@ impl Streaming {
             variables.read(part)?;
             let mut fed = first;
             let mut chosen = FedRecords::default();
-            let feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
+            let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
                 let mut stdin = io::BufWriter::with_capacity(256 * 1024, stdin);
                 let mut reader = self.open(part, task.number, attempt, monitor)?;
                 let mut is_read = true;
@@ -198,7 +197,7 @@ impl Streaming {
                 }
                 wants_more(stdin.flush()).map(|_| ())
             };
-            let done = Child::run(&self.commands.mapper, &variables, monitor, feed, &mut take);
+            let done = Child::run(&self.commands.mapper, &variables, monitor, &mut feed, take);
             figures.input_records = fed;
             figures.skipped_records = selection.skipped;
             let given = selection.is_everything() || chosen.count > 0;
@@ -224,35 +223,45 @@ impl Streaming {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<MapOutput, TaskError> {
-        write_output(task, attempt, |output| {
-            let mut figures = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
-            let mut selection = selection(task, attempt);
-            let fields = self.rules()?.output_of(false);
-            let take = |stdout: &mut dyn Read| match fields {
-                Some(fields) => fields.copy(stdout, output, attempt.record_bytes_max()),
-                None => copy_lines(stdout, output),
-            };
-            let counted =
-                self.run_mapper(task, attempt, monitor, &mut selection, &mut figures, take)?;
-            for (group, name, sum) in counted.iter() {
-                output.count(group, name, sum);
-            }
-            Ok((figures, selection.finish()?))
-        })
+        write_output(
+            task,
+            attempt,
+            Box::new(|output| {
+                let mut figures = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
+                let mut selection = selection(task, attempt);
+                let fields = self.rules()?.output_of(false);
+                let mut take = |stdout: &mut dyn Read| match fields {
+                    Some(fields) => fields.copy(stdout, output, attempt.record_bytes_max()),
+                    None => copy_lines(stdout, output),
+                };
+                let counted = self.run_mapper(
+                    task,
+                    attempt,
+                    monitor,
+                    &mut selection,
+                    &mut figures,
+                    &mut take,
+                )?;
+                for (group, name, sum) in counted.iter() {
+                    output.count(group, name, sum);
+                }
+                Ok((figures, selection.finish()?))
+            }),
+        )
     }
 
     /// Runs the mapper over each file, for a sequential run. `take` consumes its output.
     fn map_files(
         &self,
         files: &[InputFile],
-        mut take: impl FnMut(&mut dyn Read) -> io::Result<()>,
+        take: &mut dyn FnMut(&mut dyn Read) -> io::Result<()>,
     ) -> Result<(), TaskError> {
         let failed = |source| TaskError::files("read from", Path::new("a command"), source);
         let attempt = sequential_attempt();
         for (number, file) in files.iter().enumerate() {
             for mut task in plan(std::slice::from_ref(file), u64::MAX / 2) {
                 task.number = number as u32;
-                let feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
+                let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
                     let mut stdin = io::BufWriter::new(stdin);
                     for part in &task.parts {
                         let mut reader = self.open(part, task.number, &attempt, &Unwatched)?;
@@ -263,9 +272,13 @@ impl Streaming {
                     wants_more(stdin.flush()).map(|_| ())
                 };
                 let variables = Variables::of_map(&task, &attempt, &self.commands)?;
-                Child::run(&self.commands.mapper, &variables, &Unwatched, feed, |stdout| {
-                    take(stdout).map_err(failed)
-                })?;
+                Child::run(
+                    &self.commands.mapper,
+                    &variables,
+                    &Unwatched,
+                    &mut feed,
+                    &mut |stdout| take(stdout).map_err(failed),
+                )?;
             }
         }
         Ok(())
@@ -307,7 +320,7 @@ impl Streaming {
         paths.push(file.to_owned());
         let fetch = LocalFetch::new(paths);
         let name = format!("combine-{}-{:016x}", task.number, attempt.attempt);
-        let feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
+        let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
             let mut stdin = io::BufWriter::with_capacity(256 * 1024, stdin);
             for bucket in 0..attempt.reduces.max(1) {
                 let context = MergeContext {
@@ -329,7 +342,7 @@ impl Streaming {
             wants_more(stdin.flush()).map(|_| ())
         };
         let record_bytes_max = attempt.record_bytes_max();
-        Child::run(combiner, &variables, monitor, feed, |stdout| {
+        Child::run(combiner, &variables, monitor, &mut feed, &mut |stdout| {
             let done = emit_lines(stdout, rules, buffer, record_bytes_max, |line, _| {
                 self.commands.fields.cut_combined(line)
             });
@@ -486,7 +499,7 @@ impl Program for Streaming {
         let mut selection = selection(task, attempt);
         let mut uncut = 0;
         let mut counters =
-            self.run_mapper(task, attempt, monitor, &mut selection, &mut figures, |stdout| {
+            self.run_mapper(task, attempt, monitor, &mut selection, &mut figures, &mut |stdout| {
                 let most = attempt.record_bytes_max();
                 uncut += emit_lines(stdout, rules, &mut buffer, most, |line, room| {
                     self.commands.fields.cut(line, room)
@@ -534,7 +547,8 @@ impl Program for Streaming {
     ) -> Result<(), TaskError> {
         let mut selection = Selection::only(records, &attempt.skip);
         let mut figures = MapFigures::default();
-        self.run_mapper(task, attempt, monitor, &mut selection, &mut figures, read_all).map(|_| ())
+        self.run_mapper(task, attempt, monitor, &mut selection, &mut figures, &mut read_all)
+            .map(|_| ())
     }
 
     fn reduce(
@@ -547,13 +561,13 @@ impl Program for Streaming {
         let variables = Variables::of_reduce(task, attempt, &self.commands)?;
         let rules = self.rules()?;
         let mut counted = Counters::default();
-        let mut output = reduce_with(task, fetch, attempt, monitor, |merge, output| {
+        let mut output = reduce_with(task, fetch, attempt, monitor, &mut |merge, output| {
             if rules.is_hadoop && self.commands.reducer == AGGREGATE {
                 return aggregate::reduce(rules, &self.commands.fields.reduce_input, merge, output);
             }
             let mut keys = 0;
             let has_input = merge.current().is_some();
-            let feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
+            let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
                 let mut stdin = io::BufWriter::with_capacity(256 * 1024, stdin);
                 let mut last: Option<Vec<u8>> = None;
                 while let Some((key, value)) = merge.current() {
@@ -570,14 +584,15 @@ impl Program for Streaming {
                 }
                 wants_more(stdin.flush()).map(|_| ())
             };
-            let take = |stdout: &mut dyn Read| match rules.output_of(true) {
+            let mut take = |stdout: &mut dyn Read| match rules.output_of(true) {
                 None => copy_lines(stdout, output),
                 Some(fields) if has_input => {
                     fields.copy(stdout, output, attempt.record_bytes_max())
                 }
                 Some(_) => read_all(stdout),
             };
-            counted = Child::run(&self.commands.reducer, &variables, monitor, feed, take)?;
+            counted =
+                Child::run(&self.commands.reducer, &variables, monitor, &mut feed, &mut take)?;
             Ok(keys)
         })?;
         output.counters.add_all(&counted);
@@ -588,7 +603,7 @@ impl Program for Streaming {
         let failed = |source| TaskError::files("write", output, source);
         let rules = self.rules()?;
         let mut pairs: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
-        self.map_files(files, |stdout| {
+        self.map_files(files, &mut |stdout| {
             let (mut all, mut room, mut key_room) = (Vec::new(), Vec::new(), Vec::new());
             stdout.read_to_end(&mut all)?;
             for line in all.strip_suffix(b"\n").unwrap_or(&all).split(|byte| *byte == b'\n') {
@@ -603,14 +618,14 @@ impl Program for Streaming {
         pairs.sort_by(|one, two| one.0.cmp(&two.0));
         let task = ReduceTask { number: 0, maps: 1 };
         let variables = Variables::of_reduce(task, &sequential_attempt(), &self.commands)?;
-        let feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
+        let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
             let mut stdin = io::BufWriter::new(stdin);
             for (key, value) in &pairs {
                 wants_more(write_line(&mut stdin, rules.key(key), value))?;
             }
             wants_more(stdin.flush()).map(|_| ())
         };
-        Child::run(&self.commands.reducer, &variables, &Unwatched, feed, |stdout| {
+        Child::run(&self.commands.reducer, &variables, &Unwatched, &mut feed, &mut |stdout| {
             let mut file = fs::File::create(output).map_err(failed)?;
             io::copy(stdout, &mut file).map(|_| ()).map_err(failed)
         })?;
@@ -620,7 +635,7 @@ impl Program for Streaming {
     fn sequential_maps(&self, files: &[InputFile], output: &Path) -> Result<(), TaskError> {
         let mut file =
             fs::File::create(output).map_err(|source| TaskError::files("write", output, source))?;
-        self.map_files(files, |stdout| io::copy(stdout, &mut file).map(|_| ()))
+        self.map_files(files, &mut |stdout| io::copy(stdout, &mut file).map(|_| ()))
     }
 }
 

@@ -49,7 +49,7 @@ pub(super) struct Quoting {
 /// Fails if a file cannot be read.
 pub(super) fn align(
     tasks: &mut [MapTask],
-    quoting: impl Fn(&Part) -> Option<Quoting>,
+    quoting: &dyn Fn(&Part) -> Option<Quoting>,
 ) -> io::Result<FirstLines> {
     let mut files: BTreeMap<u32, Vec<&mut Part>> = BTreeMap::new();
     let parts = tasks.iter_mut().flat_map(|task| &mut task.parts);
@@ -89,7 +89,7 @@ pub fn keep_rows(tasks: &mut [MapTask]) -> io::Result<()> {
         ENDINGS.iter().any(|ending| name.ends_with(ending))
     };
     let quoting = Quoting { separator: None, begin: 0 };
-    align(tasks, |part| is_table(part).then_some(quoting)).map(|_| ())
+    align(tasks, &|part| is_table(part).then_some(quoting)).map(|_| ())
 }
 
 /// Returns the offset and line number of the first row at or after each planned offset.
@@ -162,7 +162,7 @@ mod tests {
             let files = list(&[path.to_str().unwrap()]).unwrap();
             let mut tasks = plan(&files, split_bytes);
             let quoting = Quoting { separator: Some(b','), begin };
-            let lines = align(&mut tasks, |_| Some(quoting)).unwrap();
+            let lines = align(&mut tasks, &|_| Some(quoting)).unwrap();
             let mut parts: Vec<&Part> = tasks.iter().flat_map(|task| &task.parts).collect();
             parts.sort_by_key(|part| (part.start, part.end));
             let mut end = 0;

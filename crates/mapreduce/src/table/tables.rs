@@ -49,7 +49,7 @@ impl Tables {
         let lines = FirstLines::default();
         let mut tables = Tables { columns, hints: hints.clone(), layouts, files: of_files, lines };
         let quoting = |part: &Part| tables.layout(part.file)?.quoting(hints);
-        let aligned = align(tasks, quoting);
+        let aligned = align(tasks, &quoting);
         tables.lines = aligned.map_err(|source: io::Error| unreadable(b"the input", source))?;
         Ok(tables)
     }

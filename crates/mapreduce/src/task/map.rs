@@ -1,5 +1,6 @@
 //! Execution of a map attempt.
 
+use std::any::Any;
 use std::fs;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -93,13 +94,17 @@ pub(super) fn run<J: Job>(
 ) -> Result<MapOutput, TaskError> {
     let mut records = Records::of(task, attempt, selection(task, attempt), monitor);
     if attempt.reduces == 0 {
-        return write_output(task, attempt, |output| {
-            let mut direct = LineSink::new(output);
-            records.map(job, &mut direct, LineSink::take_error)?;
-            let mut figures = records.figures;
-            (figures.emitted, figures.emitted_bytes) = (direct.emitted, direct.emitted_bytes);
-            Ok((figures, records.selection.finish()?))
-        });
+        return write_output(
+            task,
+            attempt,
+            Box::new(|output| {
+                let mut direct = LineSink::new(output);
+                records.map(job, &mut direct, LineSink::take_error)?;
+                let mut figures = records.figures;
+                (figures.emitted, figures.emitted_bytes) = (direct.emitted, direct.emitted_bytes);
+                Ok((figures, records.selection.finish()?))
+            }),
+        );
     }
     let limit = usize::try_from(attempt.gather_bytes()).unwrap_or(usize::MAX);
     let spiller = begin(task, attempt)?;
@@ -122,12 +127,15 @@ pub(super) fn run<J: Job>(
     Ok(output)
 }
 
-/// Writes a map-only task's output file. `fill` produces the content, and returns the statistics
-/// and the file of skipped records.
+/// Produces a map-only task's output, and returns its statistics and its file of skipped records.
+type Fill<'a> =
+    Box<dyn FnOnce(&mut Output<'_>) -> Result<(MapFigures, Option<PathBuf>), TaskError> + 'a>;
+
+/// Writes a map-only task's output file with `fill`.
 pub(crate) fn write_output(
     task: &MapTask,
     attempt: &Attempt,
-    fill: impl FnOnce(&mut Output<'_>) -> Result<(MapFigures, Option<PathBuf>), TaskError>,
+    fill: Fill<'_>,
 ) -> Result<MapOutput, TaskError> {
     let mut file = OutputFile::create(path(task, attempt))?;
     let mut counters = Counters::default();
@@ -201,25 +209,36 @@ impl<'a> Records<'a> {
         mut failed: impl FnMut(&mut E) -> Option<TaskError>,
     ) -> Result<(), TaskError> {
         let mut mapper = job.mapper();
-        for part in &self.task.parts {
-            let mut reader = open_part(part, self.task.number, self.attempt, self.monitor)?;
-            let mut read = 0;
+        self.for_each_batch(&mut |this, batch| {
+            this.map_batch(job, &mut mapper, batch, buffer)?;
+            failed(buffer).map_or(Ok(()), Err)
+        })?;
+        guarded(|| Ok(mapper.finish(buffer)?))?;
+        failed(buffer).map_or(Ok(()), Err)
+    }
+
+    /// Passes each batch of the task's input to `map`, reporting progress and checking for
+    /// cancellation in between.
+    fn for_each_batch(
+        &mut self,
+        map: &mut dyn FnMut(&mut Self, Batch<'_>) -> Result<(), TaskError>,
+    ) -> Result<(), TaskError> {
+        let task = self.task;
+        for part in &task.parts {
+            let mut reader = open_part(part, task.number, self.attempt, self.monitor)?;
+            let mut reported = 0;
             while let Some(batch) = reader.next_batch()? {
                 if self.monitor.is_cancelled() {
                     return Err(TaskError::Cancelled);
                 }
-                self.map_batch(job, &mut mapper, batch, buffer)?;
-                if let Some(error) = failed(buffer) {
-                    return Err(error);
-                }
-                let now = reader.bytes_read();
-                self.monitor.advanced(now - read);
-                read = now;
+                map(self, batch)?;
+                let read = reader.bytes_read();
+                self.monitor.advanced(read - reported);
+                reported = read;
             }
-            self.monitor.advanced(part.bytes().saturating_sub(read));
+            self.monitor.advanced(part.bytes().saturating_sub(reported));
         }
-        guarded(|| Ok(mapper.finish(buffer)?))?;
-        failed(buffer).map_or(Ok(()), Err)
+        Ok(())
     }
 
     fn map_batch<J: Job, E: Emit>(
@@ -254,14 +273,17 @@ pub(crate) fn lines(batch: &Batch<'_>) -> u64 {
 
 /// Runs user code, converting a panic into a task error.
 pub(super) fn guarded<T>(run: impl FnOnce() -> Result<T, TaskError>) -> Result<T, TaskError> {
-    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
-        let message = panic
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or_else(|| panic.downcast_ref::<&str>().copied())
-            .unwrap_or("panic without a message");
-        Err(TaskError::user(message))
-    })
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| Err(panic_error(panic)))
+}
+
+#[cold]
+fn panic_error(panic: Box<dyn Any + Send>) -> TaskError {
+    let message = panic
+        .downcast_ref::<String>()
+        .map(String::as_str)
+        .or_else(|| panic.downcast_ref::<&str>().copied())
+        .unwrap_or("panic without a message");
+    TaskError::user(message)
 }
 
 /// A sink that discards everything.

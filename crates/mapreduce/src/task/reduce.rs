@@ -90,7 +90,7 @@ pub(crate) fn run_with(
     fetch: &dyn Fetch,
     attempt: &Attempt,
     monitor: &dyn Monitor,
-    consume: impl FnOnce(&mut Merge<'_>, &mut Output<'_>) -> Result<u64, TaskError>,
+    consume: &mut dyn FnMut(&mut Merge<'_>, &mut Output<'_>) -> Result<u64, TaskError>,
 ) -> Result<ReduceOutput, TaskError> {
     let mut buckets: Vec<Bucket> = Vec::new();
     for map in 0..task.maps {
@@ -140,7 +140,7 @@ pub(super) fn run<J: Job>(
     attempt: &Attempt,
     monitor: &dyn Monitor,
 ) -> Result<ReduceOutput, TaskError> {
-    run_with(task, fetch, attempt, monitor, |merge, output| {
+    run_with(task, fetch, attempt, monitor, &mut |merge, output| {
         guarded(|| {
             let mut reducer = job.reducer();
             let mut keys = 0;

@@ -19,6 +19,7 @@ use super::{Shared, WorkerJob};
 use crate::error::TaskError;
 use crate::input::InputFiles;
 use crate::runtime::clock::now;
+use crate::runtime::{run_blocking, spawn_thread};
 use crate::shuffle::ShuffleError;
 use crate::task::{self, Attempt, MapFigures, MapOutput, Monitor, ReduceFigures, ReduceTask};
 
@@ -202,9 +203,8 @@ async fn run_map(
 /// Copies the file of skipped records to the job's output destination.
 async fn publish_skipped(job: &Arc<WorkerJob>, file: PathBuf, map: u32) {
     let job = Arc::clone(job);
-    let shown = tokio::task::spawn_blocking(move || {
-        job.description.destination()?.add(&file, &format!("skipped-{map}"))
-    });
+    let shown =
+        run_blocking(move || job.description.destination()?.add(&file, &format!("skipped-{map}")));
     if let Ok(Err(error)) = shown.await {
         tracing::warn!(%error, map, "cannot write skipped records to the output");
     }
@@ -329,7 +329,7 @@ async fn verdict(
 async fn blocking<T: Send + 'static>(
     run: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
-    tokio::task::spawn_blocking(run).await.map_err(std::io::Error::other)?
+    run_blocking(run).await.map_err(std::io::Error::other)?
 }
 
 /// Runs a task's blocking work, including user code, on a dedicated thread.
@@ -338,7 +338,7 @@ async fn on_thread<T: Send + 'static>(
     run: impl FnOnce() -> Result<T, TaskError> + Send + 'static,
 ) -> Result<T, TaskError> {
     let (sender, done) = oneshot::channel();
-    let thread = std::thread::Builder::new().name(of.task.to_string()).spawn(move || {
+    let thread = spawn_thread(of.task.to_string(), move || {
         let _ = sender.send(run());
     });
     thread.map_err(|error| TaskError::user(format!("cannot spawn task thread: {error}")))?;

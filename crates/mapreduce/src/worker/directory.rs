@@ -17,6 +17,8 @@ use kontiki_schedule::{AttemptId, AttemptRef, Counters, JobId, TaskId, WorkerEpo
 use kontiki_wal::disk::{Disk, RealDisk, RealLock, replace_file};
 use kontiki_wal::random_u64;
 
+use crate::runtime::spawn_blocking;
+
 pub(super) struct WorkerDirectory {
     path: PathBuf,
     pub(super) worker: WorkerId,
@@ -69,7 +71,7 @@ impl WorkerDirectory {
     /// Removes an output in the background, since deleting a large file can be slow.
     pub(super) fn remove(&self, of: &AttemptRef) {
         let files = [self.counters(of), self.output(of)];
-        tokio::task::spawn_blocking(move || {
+        spawn_blocking(move || {
             // Best effort: leftovers are removed with their job.
             files.into_iter().for_each(|file| drop(fs::remove_file(file)));
         });
@@ -79,7 +81,7 @@ impl WorkerDirectory {
     pub(super) fn remove_job(&self, job: JobId) {
         let folder = self.job(job);
         // Best effort: leftovers are found again on the next start.
-        tokio::task::spawn_blocking(move || drop(fs::remove_dir_all(folder)));
+        spawn_blocking(move || drop(fs::remove_dir_all(folder)));
     }
 
     /// Returns the complete outputs from earlier worker epochs, and removes incomplete ones.

@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 use super::shuffle_service::{READ_BYTES_MAX, crc_of};
 use super::{PeerConnections, Shared};
 use crate::rpc::proto::{BucketRequest, MapOutputsReply, ReadRequest};
+use crate::runtime::block_on;
 use crate::shuffle::{Bucket, Fetch, FileIdentity, LocalFetch, Run, ShuffleError};
 
 /// The number of tries before an unresponsive worker's output is reported as lost.
@@ -86,7 +87,7 @@ impl Remote {
                 }
             }
         };
-        self.runtime.block_on(asked)
+        block_on(&self.runtime, asked)
     }
 
     fn bucket(

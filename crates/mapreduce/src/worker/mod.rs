@@ -37,6 +37,7 @@ use crate::rpc::proto::{
     assignment_from, attempt_from, attempt_to, held_to, report_to, sign_to, verdict_from,
 };
 use crate::runtime::clock::now;
+use crate::runtime::spawn;
 use crate::storage::store::{self, KeptViews};
 use crate::task::{MEMORY_BYTES_MIN, Program};
 use directory::WorkerDirectory;
@@ -259,7 +260,7 @@ impl Worker {
         let service = ShuffleServer::new(shuffle_service::Outputs(Arc::clone(&shared)))
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (listener, security) = (self.listener, self.security);
-        let serving = tokio::spawn(async move {
+        let serving = spawn(async move {
             let forever = std::future::pending();
             let routes = Routes::new(service);
             let served =
@@ -268,9 +269,9 @@ impl Worker {
                 tracing::error!(%error, "gRPC server failed");
             }
         });
-        let beating = tokio::spawn(Arc::clone(&shared).send_heartbeats());
-        let pulling = tokio::spawn(Arc::clone(&shared).pull());
-        let cleaning = tokio::spawn(Arc::clone(&shared).clean());
+        let beating = spawn(Arc::clone(&shared).send_heartbeats());
+        let pulling = spawn(Arc::clone(&shared).pull());
+        let cleaning = spawn(Arc::clone(&shared).clean());
         let refused = async {
             loop {
                 let reason = self.refused.borrow_and_update().clone();
@@ -373,7 +374,7 @@ impl Shared {
                         let is_probe = assignment.work != kontiki_schedule::Work::Run;
                         let watch = AttemptMonitor::new(is_probe);
                         if let Some(watch) = self.tracker.begin(assignment.attempt, watch) {
-                            tokio::spawn(attempts::run(Arc::clone(&self), assignment, watch));
+                            spawn(attempts::run(Arc::clone(&self), assignment, watch));
                         }
                     }
                 }

@@ -8,6 +8,7 @@ use tonic::{Request, Response, Status};
 use super::Shared;
 use crate::rpc::proto::shuffle_server::Shuffle;
 use crate::rpc::proto::{self, BucketReply, BucketRequest, ReadReply, ReadRequest};
+use crate::runtime::run_blocking;
 use crate::shuffle::{self, ShuffleError, ShuffleFile};
 
 /// The maximum length of one read, in bytes.
@@ -27,7 +28,7 @@ impl Outputs {
         }
         let path = self.0.folder.output(&of);
         let read = move || ShuffleFile::open(&path, of.task.number).and_then(|file| read(&file));
-        let done = tokio::task::spawn_blocking(read).await;
+        let done = run_blocking(read).await;
         let done = done.map_err(|error| Status::internal(error.to_string()))?;
         done.map_err(|error| match error {
             ShuffleError::Lost { reason, .. } => Status::not_found(reason),

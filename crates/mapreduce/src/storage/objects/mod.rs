@@ -16,14 +16,15 @@ mod s3;
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path as FilePath, PathBuf};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt};
-use tokio::runtime::{Builder, Runtime};
 use tokio_stream::StreamExt;
+
+use crate::runtime::{self, spawn_on, storage_runtime};
 
 /// The fetch size for sequential reads.
 pub(crate) const CHUNK_BYTES: u64 = 4 << 20;
@@ -43,18 +44,8 @@ pub fn is_url(name: &[u8]) -> bool {
     scheme > 1 && name.get(scheme..).is_some_and(|rest| rest.starts_with(b"://"))
 }
 
-/// Returns the shared runtime for store calls.
-pub(crate) fn runtime() -> io::Result<&'static Runtime> {
-    static RUNTIME: OnceLock<Runtime> = OnceLock::new();
-    if let Some(runtime) = RUNTIME.get() {
-        return Ok(runtime);
-    }
-    let made = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    Ok(RUNTIME.get_or_init(|| made))
-}
-
 fn block_on<T>(call: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
-    runtime()?.block_on(call).map_err(to_io_error)
+    runtime::block_on(storage_runtime()?, call).map_err(to_io_error)
 }
 
 /// Converts an `object_store` error to an I/O error.
@@ -316,9 +307,9 @@ impl PendingMultipart {
 
 impl Drop for PendingMultipart {
     fn drop(&mut self) {
-        if let (Some(mut upload), Ok(runtime)) = (self.upload.take(), runtime()) {
+        if let (Some(mut upload), Ok(runtime)) = (self.upload.take(), storage_runtime()) {
             // Best effort: leftover parts are invisible, and lifecycle rules can remove them.
-            runtime.spawn(async move {
+            spawn_on(runtime, async move {
                 let _ = upload.abort().await;
             });
         }

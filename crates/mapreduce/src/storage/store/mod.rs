@@ -27,7 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_client::{Client, Error, Options, Outcome, Reason, Secret, Tls};
 
-use crate::storage::objects::runtime;
+use crate::runtime::{self, storage_runtime};
 
 pub use crate::input_plan::{KeyRange, ListedKeys};
 pub use fence::Fence;
@@ -144,7 +144,7 @@ pub(crate) async fn client(addresses: &[String], discover: bool) -> io::Result<C
     }
     // Connect on the shared runtime, which, like the cached client, lives as long as the process.
     let (all, options) = (addresses.to_vec(), options(discover)?);
-    let connecting = runtime()?.spawn(async move { Client::connect(all, options).await });
+    let connecting = storage_runtime()?.spawn(async move { Client::connect(all, options).await });
     let connected = connecting.await.map_err(io::Error::other)?;
     let connected = connected.map_err(|error| {
         let addresses = addresses.join(",");
@@ -157,7 +157,7 @@ pub(crate) async fn client(addresses: &[String], discover: bool) -> io::Result<C
 
 /// Blocks on a store call. Must not run on threads that serve sockets.
 pub(crate) fn block_on<T>(call: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    runtime()?.block_on(call)
+    runtime::block_on(storage_runtime()?, call)
 }
 
 /// Returns the error's message without the outcome, which only matters for writes.

@@ -25,6 +25,7 @@ use tokio::task::JoinSet;
 use super::fence::{Fence, taker, value};
 use super::mark::Mark;
 use super::{WriteOutcome, is_transient, to_io_error};
+use crate::runtime::BoxFuture;
 
 /// The number of bytes to buffer before writing to their slots. Larger batches need fewer writes.
 pub(super) const WRITE_BYTES: usize = 8 << 20;
@@ -37,6 +38,9 @@ const SLOT_BYTES: usize = 512 << 10;
 const SLOTS_AT_ONCE: usize = 256;
 /// The number of slots whose versions are read in one request.
 const READ_BATCH_SLOTS: usize = 1024;
+
+/// A conditional write to one slot. It yields a key version, or `None` if it was fenced off.
+type SlotCall = BoxFuture<io::Result<Option<Version>>>;
 
 /// The key versions that an attempt read before requesting the commit grant.
 #[derive(Debug)]
@@ -145,7 +149,7 @@ impl BySlot {
                     Err(error) => Err(to_io_error(&error)),
                 }
             };
-            (*slot, made)
+            (*slot, Box::pin(made) as SlotCall)
         });
         let calls: Vec<_> = calls.collect();
         self.run_concurrently(calls, |place, version| place.fence.version = version).await
@@ -168,7 +172,8 @@ impl BySlot {
                 let why = "the output's file has changed since it was prepared";
                 io::Error::new(io::ErrorKind::InvalidData, why)
             })?;
-            Ok((slot, write_slot(client.clone(), place, !self.mark.is_again, pairs)))
+            let write = write_slot(client.clone(), place, !self.mark.is_again, pairs);
+            Ok((slot, Box::pin(write) as SlotCall))
         });
         let calls = calls.collect::<io::Result<Vec<_>>>()?;
         self.run_concurrently(calls, |place, version| place.taken = version).await
@@ -178,8 +183,8 @@ impl BySlot {
     /// if this attempt has been superseded.
     async fn run_concurrently(
         &mut self,
-        calls: Vec<(Slot, impl Future<Output = io::Result<Option<Version>>> + Send + 'static)>,
-        note: impl Fn(&mut SlotFence, Version),
+        calls: Vec<(Slot, SlotCall)>,
+        note: fn(&mut SlotFence, Version),
     ) -> io::Result<WriteOutcome> {
         let (mut calls, mut running) = (calls.into_iter(), JoinSet::new());
         let mut wrote = WriteOutcome::All;

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::client;
 use crate::input_plan::MapTask;
-use crate::storage::objects::runtime;
+use crate::runtime::{spawn_on, storage_runtime};
 
 /// The renewal interval, which is a quarter of a view's idle timeout.
 const RENEW_INTERVAL: Duration = Duration::from_secs(15);
@@ -33,7 +33,10 @@ pub fn keep(maps: &[MapTask], close: bool) -> KeptViews {
     let ranges = parts.filter_map(|part| part.keys.as_ref());
     let views: BTreeSet<_> = ranges.map(|range| (range.address.clone(), range.view)).collect();
     let is_any = !views.is_empty();
-    let keeping = runtime().ok().filter(|_| is_any).map(|on| on.spawn(renew_views(views.clone())));
+    let keeping = storage_runtime()
+        .ok()
+        .filter(|_| is_any)
+        .map(|on| spawn_on(on, renew_views(views.clone())));
     KeptViews { views, keeping, close }
 }
 
@@ -60,8 +63,8 @@ impl Drop for KeptViews {
             keeping.abort();
         }
         let views = std::mem::take(&mut self.views);
-        if let (true, false, Ok(on)) = (self.close, views.is_empty(), runtime()) {
-            let closed = on.spawn(async move {
+        if let (true, false, Ok(on)) = (self.close, views.is_empty(), storage_runtime()) {
+            let closed = spawn_on(on, async move {
                 for (address, view) in views {
                     // Best effort: the view would also expire by itself.
                     if let Ok(client) = client(&[address], false).await {
@@ -72,7 +75,7 @@ impl Drop for KeptViews {
             // The process may exit right after this, so wait briefly. A second is enough for a live
             // node.
             let (sender, done) = std::sync::mpsc::channel();
-            on.spawn(async move {
+            spawn_on(on, async move {
                 let _ = closed.await;
                 let _ = sender.send(());
             });

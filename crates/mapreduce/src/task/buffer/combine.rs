@@ -215,11 +215,7 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         }
         let arena = &self.arena;
         let full = self.slots.get_mut(..count).unwrap_or_default();
-        full.sort_unstable_by(|one, two| {
-            (one.hash, one.prefix)
-                .cmp(&(two.hash, two.prefix))
-                .then_with(|| entry(arena, one).0.cmp(entry(arena, two).0))
-        });
+        sort_slots(full, arena);
         let done = self.spiller.spill(|writer| {
             for slot in full.iter() {
                 let (key, value) = entry(arena, slot);
@@ -240,6 +236,15 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         }
         self.spiller
     }
+}
+
+/// Sorts slots by bucket and key. It is not a method, so that it is compiled once for all jobs.
+fn sort_slots(slots: &mut [Slot], arena: &[u8]) {
+    slots.sort_unstable_by(|a, b| {
+        (a.hash, a.prefix)
+            .cmp(&(b.hash, b.prefix))
+            .then_with(|| entry(arena, a).0.cmp(entry(arena, b).0))
+    });
 }
 
 /// A `key_length` that excludes the slot from the next spill.

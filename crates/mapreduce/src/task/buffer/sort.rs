@@ -46,13 +46,7 @@ impl<P: Partition> SortBuffer<P> {
 
     fn spill(&mut self) -> bool {
         let arena = &self.arena;
-        let key = |entry: &Entry| record(arena, entry.at).1;
-        // Breaking ties by arena offset makes the unstable sort stable.
-        self.entries.sort_unstable_by(|one, two| {
-            (one.bucket, one.prefix)
-                .cmp(&(two.bucket, two.prefix))
-                .then_with(|| key(one).cmp(key(two)).then(one.at.cmp(&two.at)))
-        });
+        sort_entries(&mut self.entries, arena);
         let entries = &self.entries;
         let done = self.spiller.spill(|writer| {
             for entry in entries {
@@ -72,6 +66,17 @@ impl<P: Partition> SortBuffer<P> {
         }
         self.spiller
     }
+}
+
+/// Sorts entries by bucket and key. It is not a method, so that it is compiled once for all jobs.
+fn sort_entries(entries: &mut [Entry], arena: &[u8]) {
+    let key = |entry: &Entry| record(arena, entry.at).1;
+    // Breaking ties by arena offset makes the unstable sort stable.
+    entries.sort_unstable_by(|a, b| {
+        (a.bucket, a.prefix)
+            .cmp(&(b.bucket, b.prefix))
+            .then_with(|| key(a).cmp(key(b)).then(a.at.cmp(&b.at)))
+    });
 }
 
 /// Decodes the pair at `at` into the whole encoded record, its key and its value.
