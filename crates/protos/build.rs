@@ -9,9 +9,9 @@ const SOURCES: [(&str, &[&str]); 3] = [
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    for (folder, files) in SOURCES {
-        println!("cargo:rerun-if-changed={folder}");
-        let descriptors = protox::compile(files, [folder])?;
+    for (dir, files) in SOURCES {
+        println!("cargo:rerun-if-changed={dir}");
+        let descriptors = protox::compile(files, [dir])?;
         tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
     }
     Ok(())

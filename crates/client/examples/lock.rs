@@ -172,8 +172,8 @@ impl Held<'_> {
     /// Fails if the store does not respond. The lock then expires after the lease.
     pub async fn release(self) -> Result<bool, Error> {
         let Lock { client, key, .. } = self.lock;
-        let mine = Compare::version(key, self.version);
-        Ok(client.transaction([mine], [Op::delete(key)]).await?.is_some())
+        let unchanged = Compare::version(key, self.version);
+        Ok(client.transaction([unchanged], [Op::delete(key)]).await?.is_some())
     }
 }
 

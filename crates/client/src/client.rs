@@ -56,11 +56,11 @@ impl Client {
         if options.discover {
             nodes.learn(&ask_status(&nodes, &options).await?, &options);
         }
-        let opened = open_session(&nodes, &options).await?;
-        let retention = Duration::from_millis(opened.retention_ms);
-        let request_ids = RequestIds::new(opened.log_time_ms, retention)
+        let session_info = open_session(&nodes, &options).await?;
+        let retention = Duration::from_millis(session_info.retention_ms);
+        let request_ids = RequestIds::new(session_info.log_time_ms, retention)
             .map_err(|error| Error::not_applied(Reason::Internal, error.to_string()))?;
-        let entry_bytes_max = AtomicU64::new(opened.entry_bytes_max);
+        let entry_bytes_max = AtomicU64::new(session_info.entry_bytes_max);
         Ok(Self(Arc::new(Inner { nodes, options, request_ids, entry_bytes_max })))
     }
 
@@ -96,9 +96,9 @@ impl Client {
         let slot = Some(Slot::of(&key));
         let request = GetRequest { key };
         let attempt = |node: Node, request| async move { node.kv().get(request).await };
-        let answer = self.call_at(Kind::Repeatable, slot, request, attempt).await?;
-        self.0.request_ids.observe_log_time(answer.log_time_ms);
-        let proto::GetResponse { found, value, version, .. } = answer;
+        let response = self.call_at(Kind::Repeatable, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        let proto::GetResponse { found, value, version, .. } = response;
         Ok(found.then_some(Versioned { value, version: Version(version) }))
     }
 
@@ -119,9 +119,9 @@ impl Client {
         let (length, slot) = (key.len() + value.len(), Some(Slot::of(&key)));
         let request = |session| SetRequest { session: Some(session), key, value };
         let attempt = |node: Node, request| async move { node.kv().set(request).await };
-        let answer = self.write(length, slot, request, attempt).await?;
-        self.0.request_ids.observe_log_time(answer.log_time_ms);
-        Ok(Version(answer.version))
+        let response = self.write(length, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        Ok(Version(response.version))
     }
 
     /// Sets a key if it has `version` ([`Version::ABSENT`] if it must not exist), and returns its
@@ -143,9 +143,9 @@ impl Client {
         let (length, slot) = (key.len() + value.len(), Some(Slot::of(&key)));
         let request = |session| PutIfVersionRequest { session: Some(session), key, value, version };
         let attempt = |node: Node, request| async move { node.kv().put_if_version(request).await };
-        let answer = self.write(length, slot, request, attempt).await?;
-        self.0.request_ids.observe_log_time(answer.log_time_ms);
-        Ok(Version(answer.version))
+        let response = self.write(length, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        Ok(Version(response.version))
     }
 
     /// Appends to a key's value and returns the new length in bytes. A missing key is treated as
@@ -165,9 +165,9 @@ impl Client {
         let (length, slot) = (key.len() + value.len(), Some(Slot::of(&key)));
         let request = |session| AppendRequest { session: Some(session), key, value };
         let attempt = |node: Node, request| async move { node.kv().append(request).await };
-        let answer = self.write(length, slot, request, attempt).await?;
-        self.0.request_ids.observe_log_time(answer.log_time_ms);
-        Ok(answer.length)
+        let response = self.write(length, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        Ok(response.length)
     }
 
     /// Deletes a key and returns whether it existed.
@@ -182,9 +182,9 @@ impl Client {
         let (length, slot) = (key.len(), Some(Slot::of(&key)));
         let request = |session| DeleteRequest { session: Some(session), key };
         let attempt = |node: Node, request| async move { node.kv().delete(request).await };
-        let answer = self.write(length, slot, request, attempt).await?;
-        self.0.request_ids.observe_log_time(answer.log_time_ms);
-        Ok(answer.found)
+        let response = self.write(length, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        Ok(response.found)
     }
 
     /// Applies a batch of operations in order. Atomicity is guaranteed only within a hash slot: in
@@ -217,29 +217,29 @@ impl Client {
             return self.batch_of(form, ops).await;
         }
         let mut parts: BTreeMap<Slot, (Vec<usize>, Vec<Op>)> = BTreeMap::new();
-        for (place, op) in ops.into_iter().enumerate() {
-            let (places, part) = parts.entry(Slot::of(op.key())).or_default();
-            places.push(place);
+        for (position, op) in ops.into_iter().enumerate() {
+            let (positions, part) = parts.entry(Slot::of(op.key())).or_default();
+            positions.push(position);
             part.push(op);
         }
         // Send each slot's operations concurrently, as a separate write with its own request id.
         let mut calls = JoinSet::new();
-        for (places, part) in parts.into_values() {
+        for (positions, part) in parts.into_values() {
             let client = self.clone();
             calls.spawn(async move {
-                client.batch_of(form, part).await.map(|results| (places, results))
+                client.batch_of(form, part).await.map(|results| (positions, results))
             });
         }
-        let mut all = Vec::new();
-        while let Some(answered) = calls.join_next().await {
-            let (places, results) = answered.map_err(|error| Error::Unknown {
+        let mut merged = Vec::new();
+        while let Some(joined) = calls.join_next().await {
+            let (positions, results) = joined.map_err(|error| Error::Unknown {
                 reason: Reason::Internal,
                 message: error.to_string(),
             })??;
-            all.extend(places.into_iter().zip(results));
+            merged.extend(positions.into_iter().zip(results));
         }
-        all.sort_by_key(|(place, _)| *place);
-        Ok(all.into_iter().map(|(_, result)| result).collect())
+        merged.sort_by_key(|(position, _)| *position);
+        Ok(merged.into_iter().map(|(_, result)| result).collect())
     }
 
     /// Sends a batch as a single request.
@@ -250,9 +250,9 @@ impl Client {
         let request = |session| BatchRequest { session: Some(session), ops: sent };
         let attempt =
             |node: Node, request| async move { node.kv().batch(form.request(request)).await };
-        let answer = self.write(length, slot, request, attempt).await?;
-        self.0.request_ids.observe_log_time(answer.log_time_ms);
-        results(&ops, answer.results)
+        let response = self.write(length, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        results(&ops, response.results)
     }
 
     /// Applies `ops` atomically and in order if every comparison holds. Otherwise changes nothing
@@ -305,10 +305,10 @@ impl Client {
         let request = |session| TransactionRequest { session: Some(session), compares, ops: sent };
         let attempt =
             |node: Node, request| async move { node.kv().transaction(form.request(request)).await };
-        let answer = self.write(length, slot, request, attempt).await?;
-        self.0.request_ids.observe_log_time(answer.log_time_ms);
-        match answer.succeeded {
-            true => results(&ops, answer.results).map(Some),
+        let response = self.write(length, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        match response.succeeded {
+            true => results(&ops, response.results).map(Some),
             false => Ok(None),
         }
     }
@@ -336,9 +336,9 @@ impl Client {
         let slot = args.get(1).map(|key| Slot::of(key));
         let request = |session| CommandRequest { session: Some(session), args };
         let attempt = |node: Node, request| async move { node.kv().command(request).await };
-        let answer = self.write(length, slot, request, attempt).await?;
-        self.0.request_ids.observe_log_time(answer.log_time_ms);
-        Ok(answer.reply.map_or(Reply::Nil, Reply::from))
+        let response = self.write(length, slot, request, attempt).await?;
+        self.0.request_ids.observe_log_time(response.log_time_ms);
+        Ok(response.reply.map_or(Reply::Nil, Reply::from))
     }
 
     /// Returns the cluster status as seen by the preferred node.
@@ -350,13 +350,13 @@ impl Client {
     /// Cancel safe.
     pub async fn status(&self) -> Result<Status, Error> {
         let attempt = |node: Node, request| async move { node.kv().status(request).await };
-        let answer = self.call(Kind::Repeatable, StatusRequest {}, attempt).await?;
+        let response = self.call(Kind::Repeatable, StatusRequest {}, attempt).await?;
         Ok(Status {
-            cluster_id: answer.cluster_id,
-            node: answer.node,
-            version: answer.version,
-            leader: (answer.leader != 0).then_some(answer.leader),
-            endpoints: answer.endpoints.into_iter().map(|end| (end.node, end.grpc)).collect(),
+            cluster_id: response.cluster_id,
+            node: response.node,
+            version: response.version,
+            leader: (response.leader != 0).then_some(response.leader),
+            endpoints: response.endpoints.into_iter().map(|end| (end.node, end.grpc)).collect(),
         })
     }
 
@@ -434,19 +434,19 @@ impl Client {
             return Err(Error::not_applied(FailureCode::TooLarge, message));
         }
         if inner.request_ids.is_stale(inner.options.timeout) {
-            let opened = open_session(&inner.nodes, &inner.options).await?;
-            inner.request_ids.set_retention(Duration::from_millis(opened.retention_ms));
-            inner.request_ids.observe_log_time(opened.log_time_ms);
-            inner.entry_bytes_max.store(opened.entry_bytes_max, Ordering::Relaxed);
+            let session_info = open_session(&inner.nodes, &inner.options).await?;
+            inner.request_ids.set_retention(Duration::from_millis(session_info.retention_ms));
+            inner.request_ids.observe_log_time(session_info.log_time_ms);
+            inner.entry_bytes_max.store(session_info.entry_bytes_max, Ordering::Relaxed);
         }
         let request_id = inner.request_ids.take();
         // Hold the id until the call returns, so that the low-water mark cannot pass it.
-        let answer =
+        let response =
             self.call_at(Kind::Stamped, slot, request(request_id.session.clone()), attempt).await;
-        if let Err(Error::Unknown { reason: FailureCode::Expired, .. }) = answer {
+        if let Err(Error::Unknown { reason: FailureCode::Expired, .. }) = response {
             inner.request_ids.invalidate_log_time();
         }
-        answer
+        response
     }
 }
 

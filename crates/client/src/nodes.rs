@@ -70,9 +70,14 @@ impl Nodes {
     ) -> Result<Self, Error> {
         let all: Result<Vec<_>, _> =
             addresses.into_iter().map(|address| Node::new(address.as_ref(), options)).collect();
-        let (routes, is_sharded, learned) = (Vec::new(), false, Instant::now());
-        let known = RwLock::new(RouteCache { all: all?, routes, is_sharded, learned });
-        Ok(Self { known, preferred: AtomicUsize::new(0), is_refreshing: AtomicBool::new(false) })
+        let (routes, is_sharded, refreshed_at) = (Vec::new(), false, Instant::now());
+        let cache =
+            RwLock::new(RouteCache { all: all?, routes, is_sharded, learned: refreshed_at });
+        Ok(Self {
+            known: cache,
+            preferred: AtomicUsize::new(0),
+            is_refreshing: AtomicBool::new(false),
+        })
     }
 
     // Every update leaves the cache consistent, so lock poisoning can be ignored.
@@ -104,30 +109,30 @@ impl Nodes {
 
     /// Updates the nodes and routes from a status response.
     pub(crate) fn learn(&self, status: &StatusResponse, options: &Options) {
-        let mut known = self.write();
-        let mut places = Vec::new();
+        let mut cache = self.write();
+        let mut indexes = Vec::new();
         for endpoint in &status.endpoints {
             let address = &*endpoint.grpc;
-            let mut place = known.all.iter().position(|node| *node.address == *address);
+            let mut index = cache.all.iter().position(|node| *node.address == *address);
             // Skip an unusable address, since other nodes can serve requests.
-            if let (None, Ok(node)) = (place, Node::new(address, options)) {
-                place = Some(known.all.len());
-                known.all.push(node);
+            if let (None, Ok(node)) = (index, Node::new(address, options)) {
+                index = Some(cache.all.len());
+                cache.all.push(node);
             }
-            places.push((endpoint.node, place));
+            indexes.push((endpoint.node, index));
         }
-        let place = |node: u64| places.iter().find(|(id, _)| *id == node)?.1;
-        known.routes.clear();
+        let index_of = |node: u64| indexes.iter().find(|(id, _)| *id == node)?.1;
+        cache.routes.clear();
         let mut next = 0;
         for route in &status.routes {
             if route.first_slot > next {
-                known.routes.push((route.first_slot - 1, None));
+                cache.routes.push((route.first_slot - 1, None));
             }
-            known.routes.push((route.last_slot, place(route.node)));
+            cache.routes.push((route.last_slot, index_of(route.node)));
             next = route.last_slot.saturating_add(1);
         }
-        known.is_sharded = status.sharded;
-        known.learned = Instant::now();
+        cache.is_sharded = status.sharded;
+        cache.learned = Instant::now();
     }
 
     /// Claims the route refresh if one is due. On `true`, the caller must refresh the routes and
@@ -145,14 +150,14 @@ impl Nodes {
 
     /// Returns the slot's leader and its index, falling back to the preferred node.
     pub(crate) fn leader(&self, slot: Option<Slot>) -> (usize, Node) {
-        let known = self.read();
+        let cache = self.read();
         let route = slot.and_then(|slot| {
             let slot = u32::from(slot.get());
-            known.routes.get(known.routes.partition_point(|(last, _)| *last < slot))?.1
+            cache.routes.get(cache.routes.partition_point(|(last, _)| *last < slot))?.1
         });
-        match route.and_then(|place| Some((place, known.all.get(place)?.clone()))) {
+        match route.and_then(|index| Some((index, cache.all.get(index)?.clone()))) {
             Some(found) => found,
-            None => self.preferred_of(&known),
+            None => self.preferred_of(&cache),
         }
     }
 
@@ -161,17 +166,17 @@ impl Nodes {
         self.preferred_of(&self.read())
     }
 
-    fn preferred_of(&self, known: &RouteCache) -> (usize, Node) {
-        let place = self.preferred.load(Ordering::Relaxed) % known.all.len();
-        (place, known.all[place].clone())
+    fn preferred_of(&self, cache: &RouteCache) -> (usize, Node) {
+        let index = self.preferred.load(Ordering::Relaxed) % cache.all.len();
+        (index, cache.all[index].clone())
     }
 
-    /// Invalidates the routes to the failed node at `place`. If it is still the preferred node,
+    /// Invalidates the routes to the failed node at `index`. If it is still the preferred node,
     /// advances to the next one.
-    pub(crate) fn leave(&self, place: usize) {
-        let mut known = self.write();
-        known.routes.iter_mut().filter(|(_, at)| *at == Some(place)).for_each(|(_, at)| *at = None);
-        let next = (place + 1) % known.all.len();
-        let _ = self.preferred.compare_exchange(place, next, Ordering::Relaxed, Ordering::Relaxed);
+    pub(crate) fn leave(&self, index: usize) {
+        let mut cache = self.write();
+        cache.routes.iter_mut().filter(|(_, at)| *at == Some(index)).for_each(|(_, at)| *at = None);
+        let next = (index + 1) % cache.all.len();
+        let _ = self.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 }

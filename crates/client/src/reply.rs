@@ -46,17 +46,17 @@ impl Reply {
 impl From<CommandReply> for Reply {
     fn from(CommandReply { reply }: CommandReply) -> Self {
         use command_reply::Reply as Wire;
-        let all = |CommandReplies { replies }| replies.into_iter().map(Self::from);
+        let convert = |CommandReplies { replies }| replies.into_iter().map(Self::from);
         match reply {
             None => Self::Nil,
             Some(Wire::Text(text)) => Self::Text(text),
             Some(Wire::Integer(integer)) => Self::Integer(integer),
             Some(Wire::Number(number)) => Self::Number(number),
             Some(Wire::Truth(truth)) => Self::Truth(truth),
-            Some(Wire::List(replies)) => Self::List(all(replies).collect()),
+            Some(Wire::List(replies)) => Self::List(convert(replies).collect()),
             Some(Wire::Map(replies)) => {
-                let mut names = all(replies);
-                let pairs = std::iter::from_fn(|| Some((names.next()?, names.next()?)));
+                let mut items = convert(replies);
+                let pairs = std::iter::from_fn(|| Some((items.next()?, items.next()?)));
                 Self::Map(pairs.collect())
             }
             Some(Wire::Error(line)) => Self::Error(line),

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn low_is_the_lowest_that_waits() {
+    fn low_water_mark_tracks_in_flight_writes() {
         let request_ids = request_ids();
         let first = request_ids.take();
         let second = request_ids.take();
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_follow_the_log_time_heard_and_it_never_goes_back() {
+    fn deadlines_follow_monotonic_log_time() {
         let request_ids = request_ids();
         assert_eq!(request_ids.take().session.deadline_ms, 61_000);
         request_ids.observe_log_time(5000);
@@ -152,16 +152,16 @@ mod tests {
     }
 
     #[test]
-    fn clients_have_ids_of_their_own() {
-        let (one, other) = (request_ids(), request_ids());
-        let id = one.take().session.client_id.clone();
+    fn client_ids_are_unique() {
+        let (a, b) = (request_ids(), request_ids());
+        let id = a.take().session.client_id.clone();
         assert_eq!(id.len(), ClientId::BYTES);
-        assert_ne!(id, other.take().session.client_id);
-        assert_eq!(id, one.take().session.client_id);
+        assert_ne!(id, b.take().session.client_id);
+        assert_eq!(id, a.take().session.client_id);
     }
 
     #[test]
-    fn a_log_time_heard_long_ago_is_asked_for_again() {
+    fn detects_stale_log_time() {
         let request_ids = RequestIds::new(0, Duration::ZERO).expect("random numbers");
         assert!(request_ids.is_stale(Duration::from_secs(10)));
         request_ids.set_retention(Duration::from_secs(600));

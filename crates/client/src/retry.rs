@@ -63,34 +63,32 @@ where
     let mut backoff = BACKOFF_MIN;
     let (mut maybe_applied, mut is_first) = (false, true);
     loop {
-        let left = options.timeout.saturating_sub(start.elapsed());
-        let (place, node) = if is_first { nodes.leader(slot) } else { nodes.preferred() };
+        let remaining = options.timeout.saturating_sub(start.elapsed());
+        let (node_index, node) = if is_first { nodes.leader(slot) } else { nodes.preferred() };
         is_first = false;
-        let answer = match timeout(
-            attempt_timeout.min(left),
-            attempt(node.clone(), request.clone()),
-        )
-        .await
-        {
-            Ok(Ok(answer)) => return Ok(answer.into_inner()),
-            Ok(Err(status)) => classify(&status, kind, maybe_applied),
-            Err(_) => Verdict::Again {
-                maybe_applied: kind != Kind::Repeatable,
-                reason: FailureCode::Timeout,
-                message: "no answer".to_owned(),
-            },
-        };
-        let (reason, message) = match answer {
+        let verdict =
+            match timeout(attempt_timeout.min(remaining), attempt(node.clone(), request.clone()))
+                .await
+            {
+                Ok(Ok(response)) => return Ok(response.into_inner()),
+                Ok(Err(status)) => classify(&status, kind, maybe_applied),
+                Err(_) => Verdict::Again {
+                    maybe_applied: kind != Kind::Repeatable,
+                    reason: FailureCode::Timeout,
+                    message: "no answer".to_owned(),
+                },
+            };
+        let (reason, message) = match verdict {
             Verdict::Stop(error) => return Err(error),
-            Verdict::Again { maybe_applied: this, reason, message } => {
-                maybe_applied |= this;
+            Verdict::Again { maybe_applied: attempt_maybe_applied, reason, message } => {
+                maybe_applied |= attempt_maybe_applied;
                 (reason, format!("{message} ({})", node.address))
             }
         };
         if !maybe_applied && nodes.is_single() && is_permanent(&message) {
             return Err(Error::MayRetry { reason, message });
         }
-        nodes.leave(place);
+        nodes.leave(node_index);
         if maybe_applied && kind == Kind::Unstamped {
             return Err(Error::Unknown { reason, message });
         }
@@ -113,15 +111,17 @@ fn classify(status: &Status, kind: Kind, maybe_applied: bool) -> Verdict {
     };
     // The store checks for a completion record before comparing versions, so a mismatch proves that
     // no earlier attempt was applied.
-    let settled = failure.code == FailureCode::VersionMismatch;
+    let is_conclusive = failure.code == FailureCode::VersionMismatch;
     match (failure.outcome, failure.code) {
-        (Outcome::NotApplied, _) if maybe_applied && !settled => Verdict::Stop(Error::Unknown {
-            reason: failure.code,
-            message: format!(
-                "an attempt got no response, and its retry was rejected: {}",
-                failure.message
-            ),
-        }),
+        (Outcome::NotApplied, _) if maybe_applied && !is_conclusive => {
+            Verdict::Stop(Error::Unknown {
+                reason: failure.code,
+                message: format!(
+                    "an attempt got no response, and its retry was rejected: {}",
+                    failure.message
+                ),
+            })
+        }
         (Outcome::NotApplied, _)
         | (Outcome::Unknown, FailureCode::Invalid)
         | (_, FailureCode::Expired | FailureCode::StampReused | FailureCode::VersionMismatch) => {

@@ -41,18 +41,18 @@ pub struct Views {
 impl Views {
     fn new(groups: Vec<GroupView>, are_whole: bool) -> Self {
         let idle = groups.iter().map(|view| view.opened.idle_ms).min().unwrap_or_default();
-        let every = Duration::from_millis((idle / KEEP_EVERY).max(1));
-        let kept = groups.clone();
-        let keeping = tokio::spawn(async move {
+        let interval = Duration::from_millis((idle / KEEP_EVERY).max(1));
+        let views = groups.clone();
+        let keepalive = tokio::spawn(async move {
             loop {
-                sleep(every).await;
-                for view in &kept {
+                sleep(interval).await;
+                for view in &views {
                     // If the view has expired, the next read reports the error.
                     let _ = view.node.keep_view(view.opened.view).await;
                 }
             }
         });
-        Self { groups, are_whole, keeping }
+        Self { groups, are_whole, keeping: keepalive }
     }
 }
 
@@ -92,9 +92,9 @@ impl Client {
     /// # Cancel safety
     /// See [`Client::open_view`].
     pub async fn open_views(&self) -> Result<Views, Error> {
-        let end = Instant::now() + self.options().timeout;
+        let deadline = Instant::now() + self.options().timeout;
         let nodes = self.each_node().await?;
-        let (mut problem, mut barriers) = (None, 0);
+        let (mut last_error, mut barriers) = (None, 0);
         loop {
             let barrier = match barriers < BARRIERS_MAX {
                 true => self.begin_barrier().await,
@@ -113,8 +113,8 @@ impl Client {
                         .as_ref()
                         .ok()
                         .and_then(|views| Some(views.as_ref()?.first()?.opened.epoch));
-                    let is_same = epoch == Some(barrier.epoch);
-                    self.end_barrier(barrier).await.unwrap_or(false) && is_same
+                    let is_same_epoch = epoch == Some(barrier.epoch);
+                    self.end_barrier(barrier).await.unwrap_or(false) && is_same_epoch
                 }
                 _ => false,
             };
@@ -122,18 +122,18 @@ impl Client {
                 Ok(Some(views)) if are_whole || views.len() == 1 => {
                     return Ok(Views::new(views, true));
                 }
-                Ok(Some(views)) if barriers >= BARRIERS_MAX || Instant::now() >= end => {
+                Ok(Some(views)) if barriers >= BARRIERS_MAX || Instant::now() >= deadline => {
                     return Ok(Views::new(views, false));
                 }
                 Ok(Some(views)) => close(views).await,
                 Ok(None) => {}
                 // Transient: a migration in progress, or a group without a leader.
-                Err(error @ Error::MayRetry { .. }) => problem = Some(error),
+                Err(error @ Error::MayRetry { .. }) => last_error = Some(error),
                 Err(error) => return Err(error),
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 let message = "cannot open all views in one epoch: slots keep migrating";
-                return Err(problem.unwrap_or_else(|| Error::MayRetry {
+                return Err(last_error.unwrap_or_else(|| Error::MayRetry {
                     reason: Reason::Conflict,
                     message: message.to_owned(),
                 }));
@@ -145,40 +145,41 @@ impl Client {
     /// Starts a snapshot barrier, which briefly pauses cross-group transactions.
     async fn begin_barrier(&self) -> Result<Option<Resting>, Error> {
         let attempt = |node: Node, request| async move { node.kv().rest(request).await };
-        let resting = self.call(Kind::Repeatable, RestRequest {}, attempt).await?;
-        Ok(Some(resting).filter(|resting| !resting.groups.is_empty()))
+        let barrier = self.call(Kind::Repeatable, RestRequest {}, attempt).await?;
+        Ok(Some(barrier).filter(|barrier| !barrier.groups.is_empty()))
     }
 
     /// Ends the snapshot barrier. Returns whether it held until now.
-    async fn end_barrier(&self, resting: Resting) -> Result<bool, Error> {
+    async fn end_barrier(&self, barrier: Resting) -> Result<bool, Error> {
         let attempt = |node: Node, request| async move { node.kv().end_rest(request).await };
-        Ok(self.call(Kind::Repeatable, resting, attempt).await?.lasted)
+        Ok(self.call(Kind::Repeatable, barrier, attempt).await?.lasted)
     }
 
     /// Returns a pinned client for each reachable node, seed addresses first.
     async fn each_node(&self) -> Result<Vec<(String, Client)>, Error> {
         let mut calls = JoinSet::new();
-        for (place, address) in self.addresses().into_iter().enumerate() {
+        for (position, address) in self.addresses().into_iter().enumerate() {
             let options = Options { discover: false, ..self.options() };
-            calls
-                .spawn(async move { (Client::connect([&address], options).await, place, address) });
+            calls.spawn(
+                async move { (Client::connect([&address], options).await, position, address) },
+            );
         }
-        let (mut nodes, mut problem) = (Vec::new(), None);
+        let (mut nodes, mut last_error) = (Vec::new(), None);
         // Every connection attempt succeeds or fails by this deadline. The first success shortens
         // it, to skip slow nodes.
-        let mut end = tokio::time::Instant::now() + self.options().timeout + REACH_WITHIN;
-        while let Ok(Some(connected)) = timeout_at(end, calls.join_next()).await {
+        let mut deadline = tokio::time::Instant::now() + self.options().timeout + REACH_WITHIN;
+        while let Ok(Some(connected)) = timeout_at(deadline, calls.join_next()).await {
             match connected {
-                Ok((Ok(client), place, address)) => {
-                    nodes.push((place, address, client));
-                    end = end.min(tokio::time::Instant::now() + REACH_WITHIN);
+                Ok((Ok(client), position, address)) => {
+                    nodes.push((position, address, client));
+                    deadline = deadline.min(tokio::time::Instant::now() + REACH_WITHIN);
                 }
-                Ok((Err(error), ..)) => problem = Some(error),
-                Err(error) => problem = Some(internal(&error)),
+                Ok((Err(error), ..)) => last_error = Some(error),
+                Err(error) => last_error = Some(internal(&error)),
             }
         }
-        nodes.sort_by_key(|(place, ..)| *place);
-        match problem {
+        nodes.sort_by_key(|(position, ..)| *position);
+        match last_error {
             Some(error) if nodes.is_empty() => Err(error),
             _ => Ok(nodes.into_iter().map(|(_, address, client)| (address, client)).collect()),
         }
@@ -229,13 +230,13 @@ async fn close(views: Vec<GroupView>) {
 
 /// Opens a view of `group` on the first of `nodes` that succeeds.
 async fn open(nodes: Vec<(String, Client)>, group: u32) -> Result<GroupView, Error> {
-    let mut problem = Error::not_applied(Reason::Unreachable, "no node could be reached");
+    let mut last_error = Error::not_applied(Reason::Unreachable, "no node could be reached");
     for (address, node) in nodes {
         match node.open_view(group).await {
             Ok(opened) => return Ok(GroupView { group, address, node, opened }),
             // Try the next node.
-            Err(error) => problem = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(problem)
+    Err(last_error)
 }

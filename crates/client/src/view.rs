@@ -132,11 +132,11 @@ impl Client {
     ) -> Result<(Vec<AnyRow>, Option<Bytes>), Error> {
         let strings = strings(view, &Bytes::new(), (0, u64::MAX), after, bytes_max);
         let page = self.page(ReadViewRequest { any_kind: true, ..strings }).await?;
-        let any = |pair: KeyAndValue| AnyRow {
+        let to_any_row = |pair: KeyAndValue| AnyRow {
             kind: u8::try_from(pair.kind).unwrap_or(u8::MAX),
             row: row(pair),
         };
-        Ok((page.pairs.into_iter().map(any).collect(), page.last))
+        Ok((page.pairs.into_iter().map(to_any_row).collect(), page.last))
     }
 
     /// Reads like [`Client::read_view`], but returns keys of any type and the elements of

@@ -56,20 +56,20 @@ fn turn(client: &Client, worker: usize, turn: u64) -> Result<(), Failure> {
 }
 
 fn work(client: &Client, worker: usize, stop: &AtomicBool) -> Result<Done, Failure> {
-    let mut done = Done { turns: 0, longest: Duration::ZERO };
+    let mut stats = Done { turns: 0, longest: Duration::ZERO };
     while !stop.load(Ordering::Relaxed) {
-        let begun = Instant::now();
-        turn(client, worker, done.turns)?;
-        done.longest = done.longest.max(begun.elapsed());
-        done.turns += 1;
+        let start = Instant::now();
+        turn(client, worker, stats.turns)?;
+        stats.longest = stats.longest.max(start.elapsed());
+        stats.turns += 1;
     }
-    Ok(done)
+    Ok(stats)
 }
 
 fn check(client: &Client, worker: usize, turns: u64) -> Result<(), Failure> {
-    for place in 0..turns.min(KEYS) {
-        let key = key(worker, place);
-        let expected = (turns - place - 1) / KEYS + 1;
+    for index in 0..turns.min(KEYS) {
+        let key = key(worker, index);
+        let expected = (turns - index - 1) / KEYS + 1;
         let found = client.get(&key)?.map_or(0, |found| found.value.len() as u64);
         if found != expected {
             return Err(format!("{key} has {found} bytes after {expected} turns").into());
@@ -83,9 +83,9 @@ fn run() -> Result<(), Failure> {
     let stop = Arc::new(AtomicBool::new(false));
     let mut threads = Vec::new();
     for worker in 0..WORKERS {
-        let mut own = addresses.clone();
-        own.rotate_left(worker % addresses.len().max(1));
-        let client = Client::connect(own, Options::default())?;
+        let mut rotated = addresses.clone();
+        rotated.rotate_left(worker % addresses.len().max(1));
+        let client = Client::connect(rotated, Options::default())?;
         let stop = Arc::clone(&stop);
         threads.push(thread::spawn(move || work(&client, worker, &stop)));
     }
@@ -93,14 +93,14 @@ fn run() -> Result<(), Failure> {
     std::io::stdin().read_to_end(&mut Vec::new())?;
     stop.store(true, Ordering::Relaxed);
     let client = Client::connect(&addresses, Options::default())?;
-    let (mut turns, mut longest) = (0, Duration::ZERO);
+    let (mut turns, mut slowest) = (0, Duration::ZERO);
     for (worker, thread) in threads.into_iter().enumerate() {
-        let done = thread.join().map_err(|_| "a worker panicked")??;
-        check(&client, worker, done.turns)?;
-        turns += done.turns;
-        longest = longest.max(done.longest);
+        let stats = thread.join().map_err(|_| "a worker panicked")??;
+        check(&client, worker, stats.turns)?;
+        turns += stats.turns;
+        slowest = slowest.max(stats.longest);
     }
-    println!("native: {turns} turns of a load, each done once; longest {} ms", longest.as_millis());
+    println!("native: {turns} turns of a load, each done once; longest {} ms", slowest.as_millis());
     Ok(())
 }
 

@@ -399,7 +399,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long, value_delimiter = ',')]
         nodes: Vec<u64>,
         #[command(flatten)]
-        how: ReshapeArgs,
+        options: ReshapeArgs,
     },
     /// Migrate a group's slots to the other groups, and remove it.
     Leave {
@@ -407,7 +407,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         group: u32,
         #[command(flatten)]
-        how: ReshapeArgs,
+        options: ReshapeArgs,
     },
     /// Migrate slots to a group, without downtime.
     Move {
@@ -418,7 +418,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         to: u32,
         #[command(flatten)]
-        how: ReshapeArgs,
+        options: ReshapeArgs,
     },
     /// Add a controller to a single-group store, so that its keys can be sharded. This cannot be
     /// undone.
@@ -430,12 +430,12 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
-        how: ReshapeArgs,
+        options: ReshapeArgs,
     },
     /// Balance the slots evenly across the groups, migrating as few as possible.
     Rebalance {
         #[command(flatten)]
-        how: ReshapeArgs,
+        options: ReshapeArgs,
     },
     /// Move replicas onto a node that was started with --join. In an unsharded store, use
     /// `add-replica` instead.
@@ -444,7 +444,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         id: u64,
         #[command(flatten)]
-        how: ReshapeArgs,
+        options: ReshapeArgs,
     },
     /// Move all replicas off a node.
     Drain {
@@ -452,7 +452,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         id: u64,
         #[command(flatten)]
-        how: ReshapeArgs,
+        options: ReshapeArgs,
     },
     /// Drain a node and remove it from the cluster. Its process exits, and its data directory
     /// cannot rejoin. Also works for a permanently failed node.
@@ -461,7 +461,7 @@ pub(crate) enum ClusterCommand {
         #[arg(long)]
         id: u64,
         #[command(flatten)]
-        how: ReshapeArgs,
+        options: ReshapeArgs,
     },
 }
 
@@ -499,7 +499,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn cli_definition_is_valid() {
         Cli::command().debug_assert();
     }
 }

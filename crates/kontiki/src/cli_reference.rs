@@ -23,12 +23,12 @@ fn describe(command: &Command, path: &str, page: &mut String) {
     let is_setting = |argument: &Arg| {
         argument.get_help_heading().is_some() && ["kontiki node", "kontiki config"].contains(&path)
     };
-    let shown = command.get_arguments().filter(|one| !one.is_hide_set() && !is_setting(one));
-    let rows: String = shown.map(row).collect();
+    let visible = command.get_arguments().filter(|item| !item.is_hide_set() && !is_setting(item));
+    let rows: String = visible.map(row).collect();
     if !rows.is_empty() {
         let _ = write!(page, "\n| argument | meaning |\n|---|---|\n{rows}");
     }
-    for subcommand in command.get_subcommands().filter(|one| !one.is_hide_set()) {
+    for subcommand in command.get_subcommands().filter(|item| !item.is_hide_set()) {
         describe(subcommand, &format!("{path} {}", subcommand.get_name()), page);
     }
 }
@@ -49,7 +49,7 @@ fn row(argument: &Arg) -> String {
 }
 
 #[test]
-fn the_command_line_is_documented() {
+fn cli_is_documented() {
     let mut page = INTRODUCTION.to_owned();
     describe(&Cli::command(), "kontiki", &mut page);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/cli.md");

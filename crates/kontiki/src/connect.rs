@@ -104,14 +104,14 @@ impl AddressArgs {
             .into_iter()
             .filter(|(name, value)| NODE_VARIABLES.contains(&name.as_str()) && !value.is_empty())
             .collect();
-        let trusts = self.credentials.tls_authority.is_some()
+        let has_authority = self.credentials.tls_authority.is_some()
             || environment.iter().any(|(name, _)| name == "KONTIKI_TLS_AUTHORITY");
         let config =
             Config::load(self.config.as_deref(), environment, &self.credentials.settings())?;
         let token = self.credentials.token(&config)?;
         // A node serves TLS only if it has a certificate, so a CA in its file alone does not enable
         // TLS. A CA given by flag or environment does.
-        let tls = match trusts || config.tls_certificate.is_some() {
+        let tls = match has_authority || config.tls_certificate.is_some() {
             true => {
                 Some(tls(&config, self.credentials.tls_certificate.is_some() || token.is_none())?)
             }
@@ -143,13 +143,13 @@ impl CredentialArgs {
     /// Returns the flags that are also node settings.
     fn settings(&self) -> ConfigArgs {
         let text = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
-        let given = [
+        let values = [
             ("tls_authority", text(&self.tls_authority)),
             ("tls_certificate", text(&self.tls_certificate)),
             ("tls_key", text(&self.tls_key)),
             ("tls_server_name", self.tls_server_name.clone()),
         ];
-        given.into_iter().fold(ConfigArgs::default(), |flags, (field, text)| match text {
+        values.into_iter().fold(ConfigArgs::default(), |flags, (field, text)| match text {
             Some(text) => flags.with(field, text),
             None => flags,
         })
@@ -158,7 +158,7 @@ impl CredentialArgs {
     /// Returns the password if there is one, otherwise the cluster secret. Either authorizes CLI
     /// calls.
     fn token(&self, config: &Config) -> Result<Option<Secret>> {
-        let of_file = |password_file: Option<&PathBuf>, secret_file: Option<&PathBuf>| Config {
+        let config_with = |password_file: Option<&PathBuf>, secret_file: Option<&PathBuf>| Config {
             requirepass_file: password_file.cloned(),
             cluster_secret_file: secret_file.cloned(),
             ..Config::default()
@@ -166,12 +166,12 @@ impl CredentialArgs {
         if let Some(password) = self.password.as_ref().filter(|password| !password.is_empty()) {
             return Ok(Some(Secret::new(password.as_bytes())));
         }
-        let is_named = |path: &&PathBuf| !path.as_os_str().is_empty();
-        if let Some(path) = self.password_file.as_ref().filter(is_named) {
-            return Ok(of_file(Some(path), None).password()?);
+        let is_set = |path: &&PathBuf| !path.as_os_str().is_empty();
+        if let Some(path) = self.password_file.as_ref().filter(is_set) {
+            return Ok(config_with(Some(path), None).password()?);
         }
         if let Some(path) = &self.cluster_secret_file {
-            return Ok(of_file(None, Some(path)).shared_secret()?);
+            return Ok(config_with(None, Some(path)).shared_secret()?);
         }
         match config.password()? {
             Some(password) => Ok(Some(password)),
@@ -195,14 +195,14 @@ fn own_address(config: &Config, has_tls: bool) -> Result<String> {
         Some(OFF) => &config.tls_listen,
         _ => &config.listen,
     };
-    let (listen, shift) = match (&config.listen_grpc, listen, config.id) {
+    let (listen, offset) = match (&config.listen_grpc, listen, config.id) {
         (Some(listen), _, _) => (listen.clone(), 0),
         (None, Some(listen), _) => (listen.clone(), 100),
         (None, None, Some(id)) => (format!("127.0.0.1:{}", id.saturating_add(7000)), 100),
         (None, None, None) => return Ok(ADDRESS.to_owned()),
     };
     let parts = listen.rsplit_once(':').and_then(|(host, port)| {
-        let port = port.parse::<u16>().ok()?.checked_add(shift)?;
+        let port = port.parse::<u16>().ok()?.checked_add(offset)?;
         Some((host, port))
     });
     let (host, port) = parts.with_context(|| {
@@ -223,7 +223,7 @@ fn own_address(config: &Config, has_tls: bool) -> Result<String> {
             // Remapped ports keep their offsets from each other.
             Some((host, mapped)) => match mapped.parse::<u16>() {
                 Ok(mapped) if !host.contains(':') || host.ends_with(']') => {
-                    format!("{host}:{}", mapped.saturating_add(shift))
+                    format!("{host}:{}", mapped.saturating_add(offset))
                 }
                 _ => format!("[{name}]:{port}"),
             },
@@ -261,9 +261,9 @@ impl Connector {
         Self { addr: addr.to_owned(), ..self.clone() }
     }
 
-    /// Returns the same settings with a timeout of at least `least`.
-    pub(crate) fn with_min_timeout(&self, least: Duration) -> Self {
-        Self { timeout: self.timeout.max(least), ..self.clone() }
+    /// Returns the same settings with a timeout of at least `min`.
+    pub(crate) fn with_min_timeout(&self, min: Duration) -> Self {
+        Self { timeout: self.timeout.max(min), ..self.clone() }
     }
 
     /// Returns the credential and the TLS settings.
@@ -305,32 +305,32 @@ impl Connector {
     /// Returns an operator-friendly cause (empty if the error is clear enough), and a hint that
     /// names the flag to fix it.
     fn explain(&self, error: &Error, text: &str) -> (&'static str, &'static str) {
-        let says = |part: &str| text.contains(part);
+        let mentions = |part: &str| text.contains(part);
         match error {
             Error::NotApplied { reason: Reason::Unauthenticated, .. } => (
                 "",
                 "pass --password-file FILE or set KONTIKI_PASSWORD; on a node's host, pass its \
                  configuration with --config FILE",
             ),
-            _ if says("UnknownIssuer") || says("BadSignature") => (
+            _ if mentions("UnknownIssuer") || mentions("BadSignature") => (
                 "its certificate is not signed by the trusted CA",
                 "pass --tls-authority with the certificate of the CA that signs the nodes' \
                  certificates",
             ),
-            _ if says("not valid for name") => (
+            _ if mentions("not valid for name") => (
                 "its certificate was issued for a different name",
                 "pass --addr with a name from the certificate, or --tls-server-name NAME",
             ),
-            _ if says("certificate expired") => (
+            _ if mentions("certificate expired") => (
                 "its certificate has expired",
                 "install a new certificate and reload it: kill -HUP, or systemctl reload kontiki",
             ),
-            _ if self.tls.is_some() && says("InvalidContentType") => (
+            _ if self.tls.is_some() && mentions("InvalidContentType") => (
                 "TLS was requested, but the port is plaintext",
                 "omit --tls-authority and KONTIKI_TLS_AUTHORITY, or use the gRPC port of a node \
                  that has tls-certificate",
             ),
-            _ if self.tls.is_none() && says("frame with invalid size") => (
+            _ if self.tls.is_none() && mentions("frame with invalid size") => (
                 "the port uses TLS, or is not a gRPC port",
                 "pass the CA certificate with --tls-authority FILE; on a node's host, pass its \
                  configuration with --config FILE",
@@ -362,27 +362,27 @@ mod tests {
 
     fn connector(args: &AddressArgs, environment: &[(&str, &str)]) -> Connector {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-        args.connector_in(environment.iter().map(owned)).expect("usable")
+        args.connector_in(environment.iter().map(owned)).expect("valid settings")
     }
 
     fn file(text: &str) -> (tempfile::TempDir, AddressArgs) {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("kontiki.toml");
-        std::fs::write(folder.path().join("authority.pem"), "PEM").expect("writable");
-        let text = text.replace("DIR", &folder.path().display().to_string());
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let path = dir.path().join("kontiki.toml");
+        std::fs::write(dir.path().join("authority.pem"), "PEM").expect("writable");
+        let text = text.replace("DIR", &dir.path().display().to_string());
         std::fs::write(&path, text).expect("writable");
-        (folder, AddressArgs { config: Some(path), ..AddressArgs::default() })
+        (dir, AddressArgs { config: Some(path), ..AddressArgs::default() })
     }
 
     #[test]
-    fn without_any_source_it_is_the_first_local_node() {
-        let reached = connector(&AddressArgs::default(), &[("KONTIKI_MEMORY", "rubbish")]);
-        assert_eq!(reached.addr, "127.0.0.1:7101");
-        assert!(reached.token.is_none() && reached.tls.is_none());
+    fn defaults_to_first_local_node() {
+        let resolved = connector(&AddressArgs::default(), &[("KONTIKI_MEMORY", "rubbish")]);
+        assert_eq!(resolved.addr, "127.0.0.1:7101");
+        assert!(resolved.token.is_none() && resolved.tls.is_none());
     }
 
     #[test]
-    fn the_address_follows_from_a_nodes_own_file() {
+    fn derives_address_from_node_config() {
         for (text, address) in [
             ("id = 3", "127.0.0.1:7103"),
             ("listen = \"10.0.0.1:7001\"", "10.0.0.1:7101"),
@@ -396,32 +396,32 @@ mod tests {
             ),
             ("listen-grpc = \"10.0.0.1:9000\"\nlisten = \"10.0.0.1:7001\"", "10.0.0.1:9000"),
         ] {
-            let (_folder, args) = file(text);
+            let (_dir, args) = file(text);
             assert_eq!(connector(&args, &[]).addr, address, "{text}");
-            let given = AddressArgs { addr: Some("other:1".to_owned()), ..args };
-            assert_eq!(connector(&given, &[]).addr, "other:1", "{text}");
+            let values = AddressArgs { addr: Some("other:1".to_owned()), ..args };
+            assert_eq!(connector(&values, &[]).addr, "other:1", "{text}");
         }
     }
 
     #[test]
-    fn with_tls_the_address_is_the_name_in_the_certificate() {
+    fn tls_uses_advertised_name() {
         let text = "listen = \"0.0.0.0:7001\"\nadvertise = \"node1\"\ntls-key = \"none\"\n\
                     tls-certificate = \"none\"\ntls-authority = \"DIR/authority.pem\"\n\
                     requirepass = \"p\"";
-        let (_folder, args) = file(text);
-        let reached = connector(&args, &[]);
-        assert_eq!(reached.addr, "node1:7101");
-        let tls = reached.tls.expect("the node speaks TLS");
+        let (_dir, args) = file(text);
+        let resolved = connector(&args, &[]);
+        assert_eq!(resolved.addr, "node1:7101");
+        let tls = resolved.tls.expect("TLS is enabled");
         assert!(tls.identity.is_none(), "a password is enough, and the key is not read");
-        let (_folder, args) = file(&format!("{text}\ntls-server-name = \"all\""));
+        let (_dir, args) = file(&format!("{text}\ntls-server-name = \"all\""));
         assert_eq!(connector(&args, &[]).addr, "127.0.0.1:7101");
     }
 
     #[test]
-    fn flags_come_before_the_environment_and_that_before_the_file() {
-        let (_folder, mut args) = file("requirepass = \"file\"\ncluster-secret = \"secret\"");
+    fn flags_override_environment_and_file() {
+        let (_dir, mut args) = file("requirepass = \"file\"\ncluster-secret = \"secret\"");
         let token = |args: &AddressArgs, environment: &[(&str, &str)]| {
-            let token = connector(args, environment).token.expect("there is one");
+            let token = connector(args, environment).token.expect("token is set");
             String::from_utf8(token.as_bytes().to_vec()).expect("text")
         };
         assert_eq!(token(&args, &[]), "file");

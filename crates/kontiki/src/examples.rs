@@ -8,22 +8,22 @@ use clap::{CommandFactory, Parser};
 use crate::cli::Cli;
 
 /// Returns every `kontiki` example in the help text, as printed and as parsed. Files that the
-/// examples expect in `/etc/kontiki` are created in `folder` instead.
-pub(crate) fn examples(folder: &Path) -> Vec<(String, Cli)> {
+/// examples expect in `/etc/kontiki` are created in `dir` instead.
+pub(crate) fn examples(dir: &Path) -> Vec<(String, Cli)> {
     for name in ["password", "secret"] {
-        fs::write(folder.join(name), format!("a {name}\n")).expect("a file");
+        fs::write(dir.join(name), format!("a {name}\n")).expect("a file");
     }
     let settings = format!(
         "id = 2\nlisten = \"10.0.0.2:7001\"\nrequirepass-file = \"{0}/password\"\n\
          cluster-secret-file = \"{0}/secret\"\n",
-        folder.display()
+        dir.display()
     );
-    fs::write(folder.join("kontiki.toml"), settings).expect("a file");
+    fs::write(dir.join("kontiki.toml"), settings).expect("a file");
     let mut lines = Vec::new();
     collect(&Cli::command(), &mut lines);
     let parsed = lines.into_iter().map(|line| {
-        let here = line.replace("/etc/kontiki", &folder.display().to_string());
-        let words = here.split_whitespace().take_while(|word| *word != "&");
+        let localized = line.replace("/etc/kontiki", &dir.display().to_string());
+        let words = localized.split_whitespace().take_while(|word| *word != "&");
         let cli = Cli::try_parse_from(words.map(|word| word.trim_matches('\'')));
         let cli = cli.unwrap_or_else(|error| panic!("{line}: {error}"));
         (line, cli)
@@ -39,7 +39,7 @@ fn collect(command: &clap::Command, lines: &mut Vec<String>) {
 }
 
 #[test]
-fn every_example_is_understood() {
-    let folder = tempfile::tempdir().expect("a folder");
-    assert!(examples(folder.path()).len() > 15);
+fn all_examples_parse() {
+    let dir = tempfile::tempdir().expect("create temp dir");
+    assert!(examples(dir.path()).len() > 15);
 }

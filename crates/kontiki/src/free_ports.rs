@@ -31,8 +31,8 @@ impl FreePorts {
         let mut failure = io::Error::from(io::ErrorKind::AddrInUse);
         for _ in 0..TRIES {
             let next = PROBED.fetch_add(1, Ordering::Relaxed);
-            let place = std::process::id().wrapping_mul(PORTS_PER_PROCESS).wrapping_add(next);
-            let port = PORTS.start + (place % PORTS.len() as u32) as u16;
+            let offset = std::process::id().wrapping_mul(PORTS_PER_PROCESS).wrapping_add(next);
+            let port = PORTS.start + (offset % PORTS.len() as u32) as u16;
             match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                 Ok(probe) => {
                     self.held.push(probe);
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_port_is_free_suitable_and_chosen_once() {
+    fn chooses_distinct_suitable_ports() {
         let mut ports = FreePorts::default();
         let chosen: Vec<u16> =
             (0..50).map(|_| ports.choose(|port| port % 3 == 0).expect("a free port")).collect();
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn that_no_port_suits_is_said() {
+    fn fails_if_no_port_is_suitable() {
         assert!(FreePorts::default().choose(|_| false).is_err());
     }
 }

@@ -26,7 +26,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn levels_targets_and_the_module_paths_of_released_versions_select_lines() {
+    fn parses_levels_targets_and_legacy_paths() {
         let apply = "kontiki_node::pipeline::apply";
         for (filter, most_verbose, too_verbose) in [
             ("INFO", Level::INFO, Level::DEBUG),

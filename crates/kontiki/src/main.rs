@@ -71,14 +71,15 @@ fn chain(error: &anyhow::Error) -> String {
 
 /// Installs a panic hook that exits silently when stdout is a broken pipe, as with `| head`.
 fn exit_on_broken_pipe() {
-    let usual = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        let said = panic.payload().downcast_ref::<String>();
-        let is_unread = |said: &String| said.starts_with("failed printing to stdout: Broken pipe");
-        if said.is_some_and(is_unread) {
+        let message = panic.payload().downcast_ref::<String>();
+        let is_broken_pipe =
+            |message: &String| message.starts_with("failed printing to stdout: Broken pipe");
+        if message.is_some_and(is_broken_pipe) {
             std::process::exit(0);
         }
-        usual(panic);
+        default_hook(panic);
     }));
 }
 
@@ -88,7 +89,7 @@ fn main() -> ExitCode {
         cli.log.start("warn", config::LogFormat::Text);
         exit_on_broken_pipe();
     }
-    let done = match cli.command {
+    let result = match cli.command {
         Command::Up(args) => commands::up::run(&args, &cli.log),
         Command::Node(args) => commands::node::run(*args, &cli.log),
         Command::Get(args) => commands::keys::get(&args),
@@ -110,7 +111,7 @@ fn main() -> ExitCode {
         Command::Sim(args) => sim::run(&args),
         Command::Mr(args) => mr::run(&args),
     };
-    match done {
+    match result {
         Ok(()) => ExitCode::SUCCESS,
         // Already reported, in Hadoop's format.
         Err(error) if error.is::<mr::AlreadyReported>() => ExitCode::FAILURE,

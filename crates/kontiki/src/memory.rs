@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 /// A node's default budget, given enough memory.
 pub(crate) const NODE_BYTES: u64 = 512 << 20;
 
-/// Returns the budget for each of `processes`: `usual`, capped at an equal share of half the
+/// Returns the budget for each of `processes`: `default`, capped at an equal share of half the
 /// available memory, in whole MiB.
-pub(crate) fn share(usual: u64, processes: u64) -> u64 {
+pub(crate) fn share(default: u64, processes: u64) -> u64 {
     let part = |allowed: u64| (allowed / 2 / processes.max(1)) >> 20 << 20;
-    allowed().map_or(usual, |allowed| usual.min(part(allowed).max(1 << 20)))
+    allowed().map_or(default, |allowed| default.min(part(allowed).max(1 << 20)))
 }
 
 /// Returns the minimum of the machine's memory and this process's cgroup limits, or `None` if none
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_of_all_groups_above_count() {
+    fn includes_ancestor_cgroups() {
         assert_eq!(names("0::/a/b\n"), ["/c/a/b/memory.max", "/c/a/memory.max", "/c/memory.max"]);
         assert_eq!(
             names("4:cpu,memory:/a\n3:cpuset:/\n0::/\n"),
@@ -79,8 +79,8 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_has_memory() {
-        let allowed = allowed().expect("Linux says so");
+    fn share_fits_available_memory() {
+        let allowed = allowed().expect("/proc/meminfo is readable");
         assert!(allowed > 1 << 20);
         assert!(share(NODE_BYTES, 3) <= allowed / 6);
         assert_eq!(share(1 << 10, 1), 1 << 10);

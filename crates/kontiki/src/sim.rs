@@ -115,8 +115,9 @@ fn plant(bug: InjectedBug) -> Result<()> {
 }
 
 fn two(text: &str) -> Result<(usize, usize), String> {
-    let numbers =
-        text.split_once(',').and_then(|(one, two)| Some((one.parse().ok()?, two.parse().ok()?)));
+    let numbers = text
+        .split_once(',')
+        .and_then(|(first, second)| Some((first.parse().ok()?, second.parse().ok()?)));
     numbers.ok_or_else(|| "expected two numbers, such as 3,1".to_owned())
 }
 
@@ -157,9 +158,9 @@ fn scenarios() -> impl Iterator<Item = &'static Lab> {
 
 fn run_cores(seed: u64) -> Result<()> {
     for (name, hours, load) in [("idle", 50, false), ("loaded", 10, true)] {
-        let begun = thread_cpu();
+        let start = thread_cpu();
         let commands = speed::run(seed, hours, load).map_err(|violation| anyhow!("{violation}"))?;
-        let cpu = thread_cpu().saturating_sub(begun);
+        let cpu = thread_cpu().saturating_sub(start);
         println!("{name}: {hours} virtual hours of five cores, {commands} commands");
         let rate = f64::from(hours) / cpu.as_secs_f64();
         eprintln!("{name}: CPU {cpu:.1?}, {rate:.1} cluster-hours per CPU second");
@@ -174,13 +175,13 @@ fn run_lab(lab: &Lab, args: &SimArgs) -> Result<()> {
     };
     for seed in first..first + count {
         println!("{}: seed {seed}", lab.name);
-        let begun = Instant::now();
+        let start = Instant::now();
         if let Err(violation) = (lab.run)(seed) {
             println!("violation: {violation}");
             println!("replay: kontiki sim --scenario {} --seed {seed}", lab.name);
             bail!("{} failed with seed {seed}", lab.name);
         }
-        eprintln!("{}: seed {seed} took {:.2?}", lab.name, begun.elapsed());
+        eprintln!("{}: seed {seed} took {:.2?}", lab.name, start.elapsed());
     }
     Ok(())
 }
@@ -224,7 +225,7 @@ fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<()> {
     }
     let (first, count) = (args.from, args.seeds.unwrap_or(100));
     println!("{}: seeds {first} to {}", name(&config), first + count - 1);
-    let (begun, cpu) = (Instant::now(), AtomicU64::new(0));
+    let (start, cpu) = (Instant::now(), AtomicU64::new(0));
     let mut summary = Summary::default();
     let failed = in_order(first, count, &config, &cpu, |report| summary.add(report));
     if let Some(report) = failed {
@@ -235,7 +236,7 @@ fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<()> {
     let cpu = Duration::from_nanos(cpu.into_inner());
     eprintln!(
         "{:.1?}, CPU {:.1?}: {:.2} ms a seed, {:.0} x real time",
-        begun.elapsed(),
+        start.elapsed(),
         cpu,
         cpu.as_secs_f64() * 1e3 / count as f64,
         summary.virtual_time.as_secs_f64() / cpu.as_secs_f64(),
@@ -252,14 +253,14 @@ fn run_swarm(args: &SimArgs, is_sharded: bool) -> Result<()> {
     }
 }
 
-/// Runs seeds on all cores, and passes their reports to `take` in seed order. Stops at the first
-/// violation and returns its report.
+/// Runs seeds on all cores, and passes their reports to `on_report` in seed order. Stops at the
+/// first violation and returns its report.
 fn in_order(
     first: u64,
     count: u64,
     config: &SwarmConfig,
     cpu: &AtomicU64,
-    mut take: impl FnMut(&Report),
+    mut on_report: impl FnMut(&Report),
 ) -> Option<Report> {
     let next = AtomicU64::new(first);
     let stop = AtomicBool::new(false);
@@ -269,28 +270,28 @@ fn in_order(
         for _ in 0..threads {
             let (sender, next, stop) = (sender.clone(), &next, &stop);
             scope.spawn(move || {
-                let begun = thread_cpu();
+                let start = thread_cpu();
                 while !stop.load(Ordering::Relaxed) {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= first + count || sender.send(swarm::run(seed, config)).is_err() {
                         break;
                     }
                 }
-                let spent = thread_cpu().saturating_sub(begun);
+                let spent = thread_cpu().saturating_sub(start);
                 cpu.fetch_add(spent.as_nanos() as u64, Ordering::Relaxed);
             });
         }
         drop(sender);
         // Buffer out-of-order reports, so that the output is deterministic.
-        let (mut early, mut expected) = (BTreeMap::new(), first);
+        let (mut out_of_order, mut expected) = (BTreeMap::new(), first);
         for report in receiver {
-            early.insert(report.seed, report);
-            while let Some(report) = early.remove(&expected) {
+            out_of_order.insert(report.seed, report);
+            while let Some(report) = out_of_order.remove(&expected) {
                 if report.violation.is_some() {
                     stop.store(true, Ordering::Relaxed);
                     return Some(report);
                 }
-                take(&report);
+                on_report(&report);
                 expected += 1;
             }
         }
@@ -306,9 +307,9 @@ fn thread_cpu() -> Duration {
 
 fn one_seed(seed: u64, config: &SwarmConfig, args: &SimArgs) -> Result<()> {
     println!("{}: seed {seed}", name(config));
-    let begun = thread_cpu();
+    let start = thread_cpu();
     let report = swarm::run(seed, config);
-    let cpu = thread_cpu().saturating_sub(begun);
+    let cpu = thread_cpu().saturating_sub(start);
     let mut out = stdout().lock();
     for line in &report.trace {
         writeln!(out, "{line}")?;

@@ -29,9 +29,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let first = transport(nodes[0], &runtimes[0], connected.clone(), move |_, frame| {
         let _ = frames.send(frame);
     })?;
-    let answering = Arc::clone(&echo);
+    let responder = Arc::clone(&echo);
     let second = transport(nodes[1], &runtimes[1], connected, move |from, frame| {
-        if let Some(transport) = answering.get() {
+        if let Some(transport) = responder.get() {
             let _ = transport.send(from, frame);
         }
     })?;
@@ -66,12 +66,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         for _ in 0..depth {
             received.recv()?;
         }
-        let (took, cpu) = (start.elapsed().as_secs_f64(), (cpu_time()? - cpu).as_secs_f64());
+        let (elapsed, cpu) = (start.elapsed().as_secs_f64(), (cpu_time()? - cpu).as_secs_f64());
         let rounds = f64::from(rounds);
         println!(
             "{depth:>6} {:>12.1} {:>12.0} {:>14.2}",
-            took * 1e6 / rounds * f64::from(depth),
-            2.0 * rounds / took,
+            elapsed * 1e6 / rounds * f64::from(depth),
+            2.0 * rounds / elapsed,
             cpu * 1e6 / (2.0 * rounds)
         );
     }

@@ -60,44 +60,47 @@ impl Credentials {
     fn is(&self, secret: Option<&Secret>) -> bool {
         secret.is_some_and(|secret| {
             // Don't short-circuit, so that timing does not reveal which token matched.
-            self.tokens.iter().fold(false, |is, token| is | secret.matches(token))
+            self.tokens.iter().fold(false, |matched, token| matched | secret.matches(token))
         })
     }
 }
 
-fn admits(security: &Security, caller: Caller, shown: &Credentials) -> bool {
+fn admits(security: &Security, role: Caller, credentials: &Credentials) -> bool {
     let (secret, password) = (security.secret.as_ref(), security.password.as_ref());
     let certificates = security.tls.as_ref().is_some_and(|tls| tls.peer_certificates);
-    match caller {
+    match role {
         Caller::Node => {
-            (secret.is_none() || shown.is(secret)) && (!certificates || shown.certificate)
+            (secret.is_none() || credentials.is(secret))
+                && (!certificates || credentials.certificate)
         }
         Caller::Operator => {
             let open = secret.is_none() && password.is_none() && !certificates;
-            open || shown.is(secret) || shown.is(password) || (certificates && shown.certificate)
+            open || credentials.is(secret)
+                || credentials.is(password)
+                || (certificates && credentials.certificate)
         }
-        Caller::Client => password.is_none() || shown.is(password) || shown.is(secret),
+        Caller::Client => password.is_none() || credentials.is(password) || credentials.is(secret),
     }
 }
 
 fn check<B>(security: &Security, request: &Request<B>) -> Result<(), Status> {
-    let Some(caller) = caller_of(request.uri().path()) else { return Ok(()) };
+    let Some(role) = caller_of(request.uri().path()) else { return Ok(()) };
     let tokens = tokens_of(request.headers());
     let has_tokens = !tokens.is_empty();
     let certificate = request
         .extensions()
         .get::<tls_stream::Caller>()
         .is_some_and(tls_stream::Caller::has_certificate);
-    if admits(security, caller, &Credentials { tokens, certificate }) {
+    if admits(security, role, &Credentials { tokens, certificate }) {
         return Ok(());
     }
-    let wanted = match caller {
+    let required = match role {
         Caller::Node => "the cluster secret or a node's certificate",
         Caller::Operator => "the cluster secret or the client password",
         Caller::Client => "the client password",
     };
     let problem = if has_tokens { "wrong credentials" } else { "no credentials" };
-    let message = format!("{problem}: this call needs {wanted}");
+    let message = format!("{problem}: this call needs {required}");
     Err(Failure::not_applied(FailureCode::Unauthenticated, message).into())
 }
 
@@ -180,38 +183,42 @@ mod tests {
     use super::*;
     use crate::security::Tls;
 
-    fn admitted(security: &Security, caller: Caller, token: Option<&str>, cert: bool) -> bool {
+    fn admitted(security: &Security, role: Caller, token: Option<&str>, cert: bool) -> bool {
         let tokens = token.map(|token| token.as_bytes().to_vec()).into_iter().collect();
-        admits(security, caller, &Credentials { tokens, certificate: cert })
+        admits(security, role, &Credentials { tokens, certificate: cert })
     }
 
     #[test]
-    fn without_settings_everyone_may() {
-        for caller in [Caller::Node, Caller::Operator, Caller::Client] {
-            assert!(admitted(&Security::default(), caller, None, false));
+    fn default_settings_admit_everyone() {
+        for role in [Caller::Node, Caller::Operator, Caller::Client] {
+            assert!(admitted(&Security::default(), role, None, false));
         }
     }
 
     #[test]
-    fn the_password_opens_data_and_operation_but_not_the_inside() {
+    fn password_does_not_authorize_peer_calls() {
         let security = Security {
             secret: Some(Secret::new("inner")),
             password: Some(Secret::new("outer")),
             tls: None,
         };
-        for (caller, outer) in
+        for (role, accepts_password) in
             [(Caller::Node, false), (Caller::Operator, true), (Caller::Client, true)]
         {
-            assert_eq!(admitted(&security, caller, Some("outer"), false), outer, "{caller:?}");
-            assert!(admitted(&security, caller, Some("inner"), false), "{caller:?}");
-            assert!(!admitted(&security, caller, Some(""), false), "{caller:?}");
-            assert!(!admitted(&security, caller, None, false), "{caller:?}");
-            assert!(!admitted(&security, caller, None, true), "{caller:?}");
+            assert_eq!(
+                admitted(&security, role, Some("outer"), false),
+                accepts_password,
+                "{role:?}"
+            );
+            assert!(admitted(&security, role, Some("inner"), false), "{role:?}");
+            assert!(!admitted(&security, role, Some(""), false), "{role:?}");
+            assert!(!admitted(&security, role, None, false), "{role:?}");
+            assert!(!admitted(&security, role, None, true), "{role:?}");
         }
     }
 
     #[test]
-    fn with_secret_and_certificates_a_node_needs_both() {
+    fn peer_needs_both_secret_and_certificate() {
         let tls = Tls { peer_certificates: true, ..Tls::default() };
         let security =
             Security { secret: Some(Secret::new("inner")), password: None, tls: Some(tls) };
@@ -221,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_token_does_not_open_an_unset_secret() {
+    fn empty_token_does_not_match_unset_secret() {
         let security = Security { password: Some(Secret::new("outer")), ..Security::default() };
         assert!(!admitted(&security, Caller::Client, Some(""), false));
         assert!(!admitted(&security, Caller::Operator, Some(""), false));
@@ -229,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn every_service_is_known_by_path() {
+    fn maps_paths_to_roles() {
         assert_eq!(caller_of("/kontiki.v1.Admin/Hello"), Some(Caller::Node));
         assert_eq!(caller_of("/kontiki.v1.Peer/Exchange"), Some(Caller::Node));
         assert_eq!(caller_of("/kontiki.v1.Admin/Transfer"), Some(Caller::Operator));

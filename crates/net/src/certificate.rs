@@ -49,7 +49,7 @@ impl fmt::Display for CertificateFault {
             Self::OtherName(name) => {
                 write!(f, "is not valid for \"{name}\", the host name that peers use for this node")
             }
-            Self::Refused(why) => write!(f, "cannot be verified: {why}"),
+            Self::Refused(reason) => write!(f, "cannot be verified: {reason}"),
         }
     }
 }
@@ -88,19 +88,20 @@ impl Tls {
     ) -> Result<CertificateReport, SecurityError> {
         let (chain, _) = self.identity.as_ref().ok_or(SecurityError::NoIdentity)?;
         let chain = certificates(chain)?;
-        let (own, others) = chain.split_first().ok_or(SecurityError::NoIdentity)?;
+        let (leaf, intermediates) = chain.split_first().ok_or(SecurityError::NoIdentity)?;
         let verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots(self)?), provider())
                 .build()
                 .map_err(|_| SecurityError::NoAuthority)?;
         let time = UnixTime::since_unix_epoch(now.duration_since(UNIX_EPOCH).unwrap_or_default());
-        let verify = |certificate: &CertificateDer<'_>, others: &[CertificateDer<'_>], name, at| {
-            verifier.verify_server_cert(certificate, others, &name, &[], at).err()
-        };
-        let called = ServerName::try_from(name.unwrap_or("any").to_owned());
+        let verify =
+            |certificate: &CertificateDer<'_>, intermediates: &[CertificateDer<'_>], name, at| {
+                verifier.verify_server_cert(certificate, intermediates, &name, &[], at).err()
+            };
+        let server_name = ServerName::try_from(name.unwrap_or("any").to_owned());
         let other_name = || name.map(|name| CertificateFault::OtherName(name.to_owned()));
         let mut faults = Vec::new();
-        match called.map(|called| verify(own, others, called, time)) {
+        match server_name.map(|server_name| verify(leaf, intermediates, server_name, time)) {
             Ok(None) => {}
             Ok(Some(Error::InvalidCertificate(error))) => match error {
                 // Reported below, with the expiry time.
@@ -121,11 +122,11 @@ impl Tls {
             Err(_) => faults.extend(other_name()),
         }
         // Extract the validity period from the verifier's errors, by verifying at times outside it.
-        let anybody = || ServerName::try_from("any").expect("a name");
+        let any_name = || ServerName::try_from("any").expect("a name");
         let end = |certificate: &CertificateDer<'_>| match verify(
             certificate,
             &[],
-            anybody(),
+            any_name(),
             UnixTime::since_unix_epoch(NEVER),
         ) {
             Some(Error::InvalidCertificate(CertificateError::ExpiredContext {
@@ -133,19 +134,20 @@ impl Tls {
             })) => Some(Duration::from_secs(not_after.as_secs())),
             _ => None,
         };
-        let begin = match verify(own, &[], anybody(), UnixTime::since_unix_epoch(Duration::ZERO)) {
-            Some(Error::InvalidCertificate(CertificateError::NotValidYetContext {
-                not_before,
-                ..
-            })) => Duration::from_secs(not_before.as_secs()),
-            _ => Duration::ZERO,
-        };
+        let valid_from =
+            match verify(leaf, &[], any_name(), UnixTime::since_unix_epoch(Duration::ZERO)) {
+                Some(Error::InvalidCertificate(CertificateError::NotValidYetContext {
+                    not_before,
+                    ..
+                })) => Duration::from_secs(not_before.as_secs()),
+                _ => Duration::ZERO,
+            };
         let end = chain.iter().filter_map(end).min().unwrap_or(NEVER);
         let time = Duration::from_secs(time.as_secs());
-        let soon = SOON.min(end.saturating_sub(begin) / SOON_PART);
+        let renewal_window = SOON.min(end.saturating_sub(valid_from) / SOON_PART);
         if end < time {
             faults.insert(0, CertificateFault::Expired(time - end));
-        } else if end - time < soon {
+        } else if end - time < renewal_window {
             faults.push(CertificateFault::ExpiresSoon(end - time));
         }
         Ok(CertificateReport { expires: UNIX_EPOCH + end, faults })
@@ -181,16 +183,17 @@ mod tests {
             authority: Some(trusted.pem().into()),
             ..Tls::default()
         };
-        let begin = UNIX_EPOCH + Duration::from_secs(1_893_456_000);
-        tls.examine(Some(name), begin + Duration::from_secs(days * 86_400)).expect("certificates")
+        let valid_from = UNIX_EPOCH + Duration::from_secs(1_893_456_000);
+        tls.examine(Some(name), valid_from + Duration::from_secs(days * 86_400))
+            .expect("certificates")
     }
 
     #[test]
-    fn faults_are_named_before_others_refuse_the_certificate() {
+    fn reports_certificate_faults() {
         let day = Duration::from_secs(86_400);
-        let sound = examined(100, "node1", false);
-        assert_eq!(sound.faults, []);
-        assert_eq!(sound.expires, UNIX_EPOCH + Duration::from_secs(1_924_992_000));
+        let valid = examined(100, "node1", false);
+        assert_eq!(valid.faults, []);
+        assert_eq!(valid.expires, UNIX_EPOCH + Duration::from_secs(1_924_992_000));
         assert_eq!(examined(360, "node1", false).faults, [CertificateFault::ExpiresSoon(5 * day)]);
         assert_eq!(examined(370, "node1", false).faults, [CertificateFault::Expired(5 * day)]);
         assert_eq!(examined(100, "node1", true).faults, [CertificateFault::Foreign]);

@@ -50,8 +50,8 @@ impl Drop for ConnectionPermit {
 
 impl ConnectionLimit {
     pub(crate) fn new(max: usize, eviction: EvictionPolicy) -> Self {
-        let (begun, taken, open) = (Instant::now(), Mutex::default(), Arc::default());
-        Self(Arc::new(Shared { max, eviction, begun, taken, open }))
+        let (created_at, permits, open) = (Instant::now(), Mutex::default(), Arc::default());
+        Self(Arc::new(Shared { max, eviction, begun: created_at, taken: permits, open }))
     }
 
     fn taken(&self) -> MutexGuard<'_, Vec<Weak<ConnectionPermit>>> {
@@ -67,14 +67,14 @@ impl ConnectionLimit {
     /// Acquires a permit, evicting another connection if necessary. Returns `None` if the new
     /// connection must be rejected.
     pub(crate) fn take(&self) -> Option<Arc<ConnectionPermit>> {
-        let mut taken = self.taken();
-        if taken.len() >= self.0.max {
+        let mut permits = self.taken();
+        if permits.len() >= self.0.max {
             // Evicted connections close on their next poll, so they no longer count.
-            taken.retain(|permit| permit.upgrade().is_some_and(|permit| !permit.is_cut()));
+            permits.retain(|permit| permit.upgrade().is_some_and(|permit| !permit.is_cut()));
         }
-        if taken.len() >= self.0.max {
-            let at = self.eviction(&taken)?;
-            if let Some(permit) = taken.remove(at).upgrade() {
+        if permits.len() >= self.0.max {
+            let at = self.eviction(&permits)?;
+            if let Some(permit) = permits.remove(at).upgrade() {
                 permit.cut();
             }
         }
@@ -86,17 +86,17 @@ impl ConnectionLimit {
             is_cut: AtomicBool::new(false),
             task: Mutex::default(),
         });
-        taken.push(Arc::downgrade(&permit));
+        permits.push(Arc::downgrade(&permit));
         Some(permit)
     }
 
     /// Returns the position of the connection to evict.
-    fn eviction(&self, taken: &[Weak<ConnectionPermit>]) -> Option<usize> {
+    fn eviction(&self, permits: &[Weak<ConnectionPermit>]) -> Option<usize> {
         let last_active = |permit: &Weak<ConnectionPermit>| {
             permit.upgrade().map_or(0, |permit| permit.last_active.load(Ordering::Relaxed))
         };
-        let all = taken.iter().enumerate().map(|(at, permit)| (last_active(permit), at));
-        let (last_active, at) = all.min()?;
+        let candidates = permits.iter().enumerate().map(|(at, permit)| (last_active(permit), at));
+        let (last_active, at) = candidates.min()?;
         (last_active == 0 || self.0.eviction == EvictionPolicy::Quietest).then_some(at)
     }
 
@@ -148,24 +148,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_that_says_nothing_gives_way() {
+    fn evicts_silent_connection() {
         let limit = ConnectionLimit::new(2, EvictionPolicy::Strangers);
-        let (talks, silent) = (limit.take().expect("free"), limit.take().expect("free"));
-        talks.record_activity();
-        let third = limit.take().expect("the silent one's place");
-        assert!(silent.is_cut() && !talks.is_cut() && limit.are_exceeded());
+        let (active, silent) =
+            (limit.take().expect("below the limit"), limit.take().expect("below the limit"));
+        active.record_activity();
+        let third = limit.take().expect("evicts the silent connection");
+        assert!(silent.is_cut() && !active.is_cut() && limit.are_exceeded());
         drop(silent);
         assert!(!limit.are_exceeded());
         third.record_activity();
-        assert!(limit.take().is_none(), "both say something");
-        drop(talks);
+        assert!(limit.take().is_none(), "both connections are active");
+        drop(active);
         assert!(limit.take().is_some());
     }
 
     #[test]
-    fn the_quietest_gives_way_where_callers_come_again() {
+    fn evicts_longest_idle_connection() {
         let limit = ConnectionLimit::new(2, EvictionPolicy::Quietest);
-        let (first, second) = (limit.take().expect("free"), limit.take().expect("free"));
+        let (first, second) =
+            (limit.take().expect("below the limit"), limit.take().expect("below the limit"));
         second.last_active.store(5, Ordering::Relaxed);
         first.last_active.store(9, Ordering::Relaxed);
         assert!(limit.take().is_some());
@@ -173,9 +175,9 @@ mod tests {
     }
 
     #[test]
-    fn all_are_cut_at_the_end() {
+    fn close_all_aborts_every_connection() {
         let limit = ConnectionLimit::new(9, EvictionPolicy::Strangers);
-        let permit = limit.take().expect("free");
+        let permit = limit.take().expect("below the limit");
         limit.cut_all();
         assert!(permit.is_cut());
     }

@@ -127,13 +127,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failures_survive_the_status() {
+    fn failure_round_trips_through_status() {
         let failure = Failure::version_mismatch(7).at(1_700_000_000_000);
         assert_eq!(Failure::from_status(&failure.clone().into()), Some(failure));
     }
 
     #[test]
-    fn a_status_from_elsewhere_is_no_failure() {
+    fn plain_status_has_no_failure() {
         assert_eq!(Failure::from_status(&Status::unavailable("connection reset")), None);
     }
 }

@@ -75,8 +75,8 @@ impl LiveSecurity {
     pub(crate) fn grpc(&self) -> Result<Option<Arc<ServerConfig>>, SecurityError> {
         let current = self.current();
         let Some(tls) = &current.security.tls else { return Ok(None) };
-        let make = || tls.server_config(&[HTTP2], tls.of_peers());
-        get_or_build(&current.grpc, make).map(Some)
+        let build = || tls.server_config(&[HTTP2], tls.of_peers());
+        get_or_build(&current.grpc, build).map(Some)
     }
 
     /// Returns the TLS configuration for a Redis port. The result is cached, so `clients` must be
@@ -108,14 +108,14 @@ impl SecurityChanges {
 }
 
 fn get_or_build(
-    kept: &OnceLock<Arc<ServerConfig>>,
-    make: impl FnOnce() -> Result<Arc<ServerConfig>, SecurityError>,
+    cache: &OnceLock<Arc<ServerConfig>>,
+    build: impl FnOnce() -> Result<Arc<ServerConfig>, SecurityError>,
 ) -> Result<Arc<ServerConfig>, SecurityError> {
-    if let Some(made) = kept.get() {
-        return Ok(Arc::clone(made));
+    if let Some(config) = cache.get() {
+        return Ok(Arc::clone(config));
     }
-    let made = make()?;
-    Ok(Arc::clone(kept.get_or_init(|| made)))
+    let config = build()?;
+    Ok(Arc::clone(cache.get_or_init(|| config)))
 }
 
 impl From<&Security> for LiveSecurity {

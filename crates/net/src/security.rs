@@ -29,8 +29,8 @@ impl Secret {
 
     /// Adds the previous secret, which is both accepted and presented.
     #[must_use]
-    pub fn or_former(self, former: impl Into<Vec<u8>>) -> Self {
-        Self { former: Some(former.into()), ..self }
+    pub fn or_former(self, previous: impl Into<Vec<u8>>) -> Self {
+        Self { former: Some(previous.into()), ..self }
     }
 
     /// Returns the current secret's bytes.
@@ -46,16 +46,17 @@ impl Secret {
     /// Returns whether `token` equals the current or the previous secret. The running time depends
     /// only on the length of `token`.
     pub fn matches(&self, token: &[u8]) -> bool {
-        let is_former = self.former.as_ref().is_some_and(|former| constant_time_eq(former, token));
-        constant_time_eq(&self.bytes, token) | is_former
+        let is_previous =
+            self.former.as_ref().is_some_and(|previous| constant_time_eq(previous, token));
+        constant_time_eq(&self.bytes, token) | is_previous
     }
 }
 
 fn constant_time_eq(secret: &[u8], token: &[u8]) -> bool {
     let mut difference = secret.len() ^ token.len();
     for (position, byte) in token.iter().enumerate() {
-        let own = if secret.is_empty() { 0 } else { secret[position % secret.len()] };
-        difference |= usize::from(own ^ byte);
+        let expected = if secret.is_empty() { 0 } else { secret[position % secret.len()] };
+        difference |= usize::from(expected ^ byte);
     }
     black_box(difference) == 0
 }
@@ -176,12 +177,12 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
 
 /// Parses the certificates in a PEM file, which must contain at least one.
 pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, SecurityError> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let all = all.map_err(|error| SecurityError::Pem("certificate", error))?;
-    if all.is_empty() {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let parsed = parsed.map_err(|error| SecurityError::Pem("certificate", error))?;
+    if parsed.is_empty() {
         return Err(SecurityError::Pem("certificate", pem::Error::NoItemsFound));
     }
-    Ok(all)
+    Ok(parsed)
 }
 
 /// Returns the trusted root certificates.
@@ -258,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_same_bytes_match() {
+    fn secret_matches_exactly() {
         let secret = Secret::new("abc");
         assert!(secret.matches(b"abc"));
         for other in ["", "ab", "abd", "abcabc", "abca"] {
@@ -266,12 +267,12 @@ mod tests {
         }
         assert!(Secret::new("").matches(b""));
         assert!(!Secret::new("").matches(b"\0"));
-        let changed = Secret::new("new").or_former("old");
-        assert!(changed.matches(b"new") && changed.matches(b"old") && !changed.matches(b"newold"));
+        let rotated = Secret::new("new").or_former("old");
+        assert!(rotated.matches(b"new") && rotated.matches(b"old") && !rotated.matches(b"newold"));
     }
 
     #[test]
-    fn nothing_secret_is_printed() {
+    fn debug_output_redacts_secrets() {
         let security = Security {
             secret: Some(Secret::new("hush")),
             password: Some(Secret::new("hush")),

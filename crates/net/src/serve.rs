@@ -155,22 +155,22 @@ pub async fn serve_routes(
     let limit = ConnectionLimit::new(limits.connections_max, EvictionPolicy::Strangers);
     let first_bytes = limits.first_bytes_timeout;
     let incoming = Incoming::new(listener, limit.clone(), first_bytes, security.clone());
-    let (began, begun) = tokio::sync::oneshot::channel();
+    let (shutdown_sender, shutdown_started) = tokio::sync::oneshot::channel();
     let serving = server
         .layer(GateLayer(security))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, async {
             shutdown.await;
-            let _ = began.send(());
+            let _ = shutdown_sender.send(());
         });
     let mut serving = std::pin::pin!(serving);
     tokio::select! {
-        ended = &mut serving => return ended.map_err(ServeError::Server),
+        result = &mut serving => return result.map_err(ServeError::Server),
         // An error means that `serving` dropped the sender and is about to finish.
-        _ = begun => {}
+        _ = shutdown_started => {}
     }
-    if let Ok(ended) = timeout(limits.drain_timeout, &mut serving).await {
-        return ended.map_err(ServeError::Server);
+    if let Ok(result) = timeout(limits.drain_timeout, &mut serving).await {
+        return result.map_err(ServeError::Server);
     }
     limit.cut_all();
     // Aborted connections close on their next poll.

@@ -53,8 +53,8 @@ impl MaybeTlsStream {
     fn poll_open(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Open<'_>>> {
         if let Stream::Greeting(accept) = &mut self.stream {
             let stream = ready!(Pin::new(&mut **accept).poll(context))?;
-            let has_shown = stream.get_ref().1.peer_certificates().is_some();
-            self.caller.0.store(has_shown, Ordering::Release);
+            let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+            self.caller.0.store(has_certificate, Ordering::Release);
             self.stream = Stream::Tls(Box::new(stream));
         }
         Poll::Ready(Ok(match &mut self.stream {

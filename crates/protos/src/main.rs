@@ -19,14 +19,14 @@ const FILES: [(&str, &str); 3] = [
     ),
 ];
 
-fn path(below_crates: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(below_crates)
+fn path(relative: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(relative)
 }
 
 fn main() -> std::io::Result<()> {
-    for (place, text) in FILES {
-        std::fs::write(path(place), text)?;
-        println!("crates/{place}");
+    for (file, text) in FILES {
+        std::fs::write(path(file), text)?;
+        println!("crates/{file}");
     }
     Ok(())
 }
@@ -36,10 +36,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn generated_code_is_what_the_proto_files_say() {
-        for (place, text) in FILES {
-            let written = std::fs::read_to_string(path(place)).unwrap_or_default();
-            assert!(written == text, "crates/{place} is old: cargo run -p kontiki-protos");
+    fn generated_code_is_up_to_date() {
+        for (file, text) in FILES {
+            let checked_in = std::fs::read_to_string(path(file)).unwrap_or_default();
+            assert!(
+                checked_in == text,
+                "crates/{file} is out of date: cargo run -p kontiki-protos"
+            );
         }
     }
 }

@@ -32,7 +32,7 @@ impl ClusterVersion {
     /// Clamps `number` to the versions that this release supports.
     pub const fn at_most(number: u8) -> Self {
         match Self::known(number) {
-            Some(level) => level,
+            Some(version) => version,
             None if number == 0 => Self::FIRST,
             None => Self::NEWEST,
         }

@@ -18,20 +18,20 @@ const MARK: [u8; 5] = [0xff, b'd', b'b', 0xfe, 0xfd];
 
 /// Returns the stored form of a key in `database`.
 pub fn key_in(database: u8, key: &[u8]) -> Vec<u8> {
-    let mut kept = Vec::with_capacity(MARK.len() + 1 + key.len());
+    let mut stored = Vec::with_capacity(MARK.len() + 1 + key.len());
     if database > 0 {
-        kept.extend_from_slice(&MARK);
-        kept.push(database);
+        stored.extend_from_slice(&MARK);
+        stored.push(database);
     }
-    kept.extend_from_slice(key);
-    kept
+    stored.extend_from_slice(key);
+    stored
 }
 
 /// Splits a stored key into its database and the key that clients see.
-pub fn split_key(kept: &[u8]) -> (u8, &[u8]) {
-    match kept.strip_prefix(&MARK) {
+pub fn split_key(stored: &[u8]) -> (u8, &[u8]) {
+    match stored.strip_prefix(&MARK) {
         Some([database @ 1..=SYSTEM_DATABASE, key @ ..]) => (*database, key),
-        _ => (0, kept),
+        _ => (0, stored),
     }
 }
 
@@ -48,13 +48,13 @@ mod tests {
     use crate::Slot;
 
     #[test]
-    fn a_key_has_its_slot_in_every_database() {
+    fn slot_is_independent_of_database() {
         for key in [&b"key"[..], b"", b"{tag}key", b"a{}b", b"{", b"\xff"] {
             assert_eq!(key_in(0, key), key);
             for database in 0..=SYSTEM_DATABASE {
-                let kept = key_in(database, key);
-                assert_eq!(split_key(&kept), (database, key));
-                assert_eq!(Slot::of(&kept), Slot::of(key));
+                let stored = key_in(database, key);
+                assert_eq!(split_key(&stored), (database, key));
+                assert_eq!(Slot::of(&stored), Slot::of(key));
             }
         }
         assert_eq!(split_key(b"\xffdb\xfe\xfd\x11key").0, 0, "there is no such database");

@@ -20,9 +20,9 @@ impl<T> GroupMap<T> {
     }
 
     fn place(&self, group: GroupId) -> Result<usize, usize> {
-        let place = group.0 as usize;
-        if self.0.get(place).is_some_and(|(id, _)| *id == group) {
-            return Ok(place);
+        let index = group.0 as usize;
+        if self.0.get(index).is_some_and(|(id, _)| *id == group) {
+            return Ok(index);
         }
         self.0.binary_search_by_key(&group, |(id, _)| *id)
     }
@@ -44,14 +44,14 @@ impl<T> GroupMap<T> {
 
     /// Returns the value of `group`.
     pub fn get(&self, group: GroupId) -> Option<&T> {
-        let place = self.place(group).ok()?;
-        self.0.get(place).map(|(_, value)| &**value)
+        let index = self.place(group).ok()?;
+        self.0.get(index).map(|(_, value)| &**value)
     }
 
     /// Returns a mutable reference to the value of `group`.
     pub fn get_mut(&mut self, group: GroupId) -> Option<&mut T> {
-        let place = self.place(group).ok()?;
-        self.0.get_mut(place).map(|(_, value)| &mut **value)
+        let index = self.place(group).ok()?;
+        self.0.get_mut(index).map(|(_, value)| &mut **value)
     }
 
     /// Returns a mutable reference to the value of `group`, inserting the default if it is absent.
@@ -59,21 +59,21 @@ impl<T> GroupMap<T> {
     where
         T: Default,
     {
-        let place = self.place(group).unwrap_or_else(|place| {
-            self.0.insert(place, (group, Box::default()));
-            place
+        let index = self.place(group).unwrap_or_else(|index| {
+            self.0.insert(index, (group, Box::default()));
+            index
         });
-        &mut self.0[place].1
+        &mut self.0[index].1
     }
 
     /// Inserts a value, and returns the previous one.
     pub fn insert(&mut self, group: GroupId, value: T) -> Option<T> {
         match self.place(group) {
-            Ok(place) => {
-                self.0.get_mut(place).map(|(_, old)| core::mem::replace(&mut **old, value))
+            Ok(index) => {
+                self.0.get_mut(index).map(|(_, old)| core::mem::replace(&mut **old, value))
             }
-            Err(place) => {
-                self.0.insert(place, (group, Box::new(value)));
+            Err(index) => {
+                self.0.insert(index, (group, Box::new(value)));
                 None
             }
         }
@@ -81,8 +81,8 @@ impl<T> GroupMap<T> {
 
     /// Removes and returns the value of `group`.
     pub fn remove(&mut self, group: GroupId) -> Option<T> {
-        let place = self.place(group).ok()?;
-        Some(*self.0.remove(place).1)
+        let index = self.place(group).ok()?;
+        Some(*self.0.remove(index).1)
     }
 
     /// Iterates over the groups and their values, in id order.
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_are_found_with_gaps_before_them_and_without() {
+    fn finds_dense_and_sparse_ids() {
         let mut map = GroupMap::new();
         for id in [3, 0, 1, 900, 2, 7] {
             assert_eq!(map.insert(GroupId(id), id), None);

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn client_ids_survive_their_bytes() {
+    fn client_id_round_trips() {
         let id = ClientId { incarnation: Incarnation(u64::MAX - 1), boot: 7, connection: 1 << 40 };
         assert_eq!(ClientId::from_bytes(&id.to_bytes()), id);
     }

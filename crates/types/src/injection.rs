@@ -7,7 +7,7 @@
 //! The simulator's README lists the checker that detects each bug, and the number of seeds it
 //! takes.
 
-macro_rules! plants {
+macro_rules! injected_bugs {
     ($($variant:ident $name:literal $about:literal;)+) => {
         /// A bug that can be injected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ macro_rules! plants {
     };
 }
 
-plants! {
+injected_bugs! {
     VoteBeforeSync "vote-before-sync"
         "A vote is granted before it is durable.";
     AckBeforeSync "ack-before-sync"
@@ -328,7 +328,7 @@ impl InjectedBug {
 
     /// Looks up a bug by name.
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.iter().copied().find(|plant| plant.name() == name)
+        Self::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 }
 
@@ -363,16 +363,16 @@ mod on {
 
     const NONE: u8 = u8::MAX;
 
-    static PLANTED: AtomicU8 = AtomicU8::new(NONE);
+    static INJECTED: AtomicU8 = AtomicU8::new(NONE);
 
     /// Returns whether this bug is injected.
     #[inline]
-    pub fn injected(plant: InjectedBug) -> bool {
-        PLANTED.load(Ordering::Relaxed) == plant as u8
+    pub fn injected(bug: InjectedBug) -> bool {
+        INJECTED.load(Ordering::Relaxed) == bug as u8
     }
 
     /// Injects a bug process-wide, replacing the previous one. `None` clears it.
     pub fn plant(bug: Option<InjectedBug>) {
-        PLANTED.store(bug.map_or(NONE, |bug| bug as u8), Ordering::Relaxed);
+        INJECTED.store(bug.map_or(NONE, |bug| bug as u8), Ordering::Relaxed);
     }
 }

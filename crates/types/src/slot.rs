@@ -85,19 +85,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn check_value_of_the_cluster_specification() {
+    fn crc16_matches_specification() {
         assert_eq!(crc16(b"123456789"), 0x31c3);
     }
 
     #[test]
-    fn slots_known_from_redis() {
+    fn slots_match_redis() {
         assert_eq!(Slot::of(b"foo").get(), 12182);
         assert_eq!(Slot::of(b"bar").get(), 5061);
         assert_eq!(Slot::of(b"").get(), 0);
     }
 
     #[test]
-    fn only_the_first_non_empty_tag_counts() {
+    fn hash_tag_is_first_non_empty_tag() {
         assert_eq!(hash_tag(b"{user1000}.following"), b"user1000");
         assert_eq!(hash_tag(b"foo{}{bar}"), b"foo{}{bar}");
         assert_eq!(hash_tag(b"foo{{bar}}zap"), b"{bar");

@@ -33,7 +33,7 @@ mod tests {
     use super::SplitMix64;
 
     #[test]
-    fn seed_zero_yields_the_reference_sequence() {
+    fn matches_reference_sequence() {
         let mut random = SplitMix64::new(0);
         assert_eq!(random.number(), 0xe220_a839_7b1d_cdaf);
         assert_eq!(random.number(), 0x6e78_9e6a_a1b9_65f4);

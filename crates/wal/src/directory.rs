@@ -243,11 +243,11 @@ impl<D: Disk> Directory<D> {
     ///
     /// # Errors
     /// Returns [`DirectoryError::Io`] on an I/O error.
-    pub fn raise_level(&mut self, level: ClusterVersion) -> Result<(), DirectoryError> {
-        if level <= self.state.level {
+    pub fn raise_level(&mut self, cluster_version: ClusterVersion) -> Result<(), DirectoryError> {
+        if cluster_version <= self.state.level {
             return Ok(());
         }
-        self.change(|state| state.level = level)
+        self.change(|state| state.level = cluster_version)
     }
 
     /// Returns the boot count, including this boot.
@@ -327,8 +327,8 @@ impl<D: Disk> Directory<D> {
         group: GroupId,
         replica: ReplicaId,
     ) -> Result<bool, DirectoryError> {
-        let free = self.state.initial.get(&group).is_some_and(|(used, _)| !used);
-        if !free || self.is_removed(group, replica) {
+        let is_unused = self.state.initial.get(&group).is_some_and(|(used, _)| !used);
+        if !is_unused || self.is_removed(group, replica) {
             return Ok(false);
         }
         self.change(|state| {
@@ -353,17 +353,17 @@ impl<D: Disk> Directory<D> {
             self.state.initial.get(group).is_some_and(|(used, _)| !used)
                 && !self.is_removed(*group, replica)
         };
-        let free: Vec<GroupId> = groups.iter().copied().filter(is_free).collect();
-        if !free.is_empty() {
+        let unused: Vec<GroupId> = groups.iter().copied().filter(is_free).collect();
+        if !unused.is_empty() {
             self.change(|state| {
-                for group in &free {
+                for group in &unused {
                     if let Some((used, _)) = state.initial.get_mut(group) {
                         *used = true;
                     }
                 }
             })?;
         }
-        Ok(free)
+        Ok(unused)
     }
 
     /// Durably writes a tombstone, so that this replica of the group never votes or serves again.
@@ -398,8 +398,8 @@ impl<D: Disk> Directory<D> {
     /// # Errors
     /// Returns [`DirectoryError::BadNote`] or [`DirectoryError::Io`].
     pub fn set_note(&mut self, name: &str, text: &str) -> Result<(), DirectoryError> {
-        let one_word = !name.is_empty() && !name.contains(char::is_whitespace);
-        if !one_word || text.contains(['\n', '\r']) {
+        let is_one_word = !name.is_empty() && !name.contains(char::is_whitespace);
+        if !is_one_word || text.contains(['\n', '\r']) {
             return Err(DirectoryError::BadNote);
         }
         if self.note(name) == Some(text) {
@@ -462,16 +462,16 @@ fn lock<D: Disk>(disk: &D, path: &Path) -> Result<D::Lock, DirectoryError> {
 fn write<D: Disk>(disk: &D, path: &Path, state: &NodeMetadata) -> Result<(), DirectoryError> {
     let reserve = path.join(RESERVE);
     let write = || small_file::write(disk, path, NAME, &state.lines());
-    let written = match write() {
+    let result = match write() {
         Err(error) if is_full(&error) && disk.exists(&reserve).unwrap_or(false) => {
             disk.remove(&reserve).and_then(|()| write())
         }
-        written => written,
+        result => result,
     };
-    written.map_err(io_error("write", &path.join(NAME)))?;
+    result.map_err(io_error("write", &path.join(NAME)))?;
     if !disk.exists(&reserve).map_err(io_error("check for", &reserve))? {
-        let made = disk.create(&reserve).and_then(|file| file.preallocate(RESERVE_BYTES));
-        if made.is_err() {
+        let created = disk.create(&reserve).and_then(|file| file.preallocate(RESERVE_BYTES));
+        if created.is_err() {
             // The next write retries creating the ballast.
             let _ = disk.remove(&reserve);
         }
@@ -493,7 +493,9 @@ fn read<D: Disk>(disk: &D, path: &Path) -> Result<NodeMetadata, DirectoryError> 
             found: version.to_owned(),
             supported: ClusterVersion::NEWEST,
         }),
-        Some(level) => NodeMetadata::parse(level, &lines[1..]).ok_or(DirectoryError::Damaged(file)),
+        Some(cluster_version) => {
+            NodeMetadata::parse(cluster_version, &lines[1..]).ok_or(DirectoryError::Damaged(file))
+        }
     }
 }
 
@@ -526,7 +528,7 @@ impl NodeMetadata {
         lines
     }
 
-    fn parse(level: ClusterVersion, lines: &[String]) -> Option<Self> {
+    fn parse(cluster_version: ClusterVersion, lines: &[String]) -> Option<Self> {
         let mut cluster = None;
         let (mut node, mut incarnation, mut boots) = (None, None, None);
         let mut initial = BTreeMap::new();
@@ -565,7 +567,7 @@ impl NodeMetadata {
             }
         }
         let format = Format { cluster: cluster?, node: node?, incarnation: incarnation? };
-        Some(Self { level, format, boots: boots?, initial, removed, notes })
+        Some(Self { level: cluster_version, format, boots: boots?, initial, removed, notes })
     }
 }
 

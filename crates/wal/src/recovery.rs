@@ -31,9 +31,9 @@ pub fn finish_install<D: Disk>(
     applied: LogId,
     recovered: Recovered<Bytes>,
 ) -> Result<Recovered<Bytes>, LogError> {
-    let begins_after = recovered.base.as_ref().map_or(LogId::ZERO, |base| base.id);
-    let known = recovered.term_at(applied.index);
-    if applied.index < begins_after.index || known == Some(applied.term) {
+    let base_id = recovered.base.as_ref().map_or(LogId::ZERO, |base| base.id);
+    let logged_term = recovered.term_at(applied.index);
+    if applied.index < base_id.index || logged_term == Some(applied.term) {
         return Ok(recovered);
     }
     if injected(InjectedBug::SnapshotApart) {
@@ -99,7 +99,7 @@ mod tests {
             ..LogConfig::new(Incarnation(1))
         };
         let opened = Log::open(disk.clone(), Path::new("log"), config);
-        let (log, mut groups) = opened.expect("a sound log");
+        let (log, mut groups) = opened.expect("intact log");
         (log, groups.remove(&GROUP).unwrap_or_default())
     }
 
@@ -108,9 +108,9 @@ mod tests {
             Snapshots::open(disk.clone(), Path::new("snapshots")).expect("an empty disk");
         let membership = Arc::new(Membership::default());
         let head = SnapshotHead { id: at, membership, membership_id: LogId::ZERO };
-        let mut writer = snapshots.build(GROUP, head).expect("room");
-        writer.write(b"state").expect("room");
-        writer.finish().expect("room");
+        let mut writer = snapshots.build(GROUP, head).expect("disk has space");
+        writer.write(b"state").expect("disk has space");
+        writer.finish().expect("disk has space");
         snapshots
     }
 
@@ -125,7 +125,7 @@ mod tests {
             entries: (3..=5).map(entry).collect(),
             ..Update::default()
         };
-        log.update(&[(GROUP, update)]).expect("room");
+        log.update(&[(GROUP, update)]).expect("disk has space");
         drop(log);
         let disk = disk.crash(Crash::LoseAll);
         let (log, recovered) = open(&disk);
@@ -136,7 +136,7 @@ mod tests {
         let (disk, mut log, recovered) = log();
         let snapshots = snapshot(&disk, snapshot_at);
         let finished = finish_install(&mut log, &snapshots, GROUP, applied, recovered);
-        let finished = finished.expect("room");
+        let finished = finished.expect("disk has space");
         drop(log);
         // The result survives a restart.
         let (_log, again) = open(&disk.crash(Crash::LoseAll));
@@ -146,23 +146,23 @@ mod tests {
     }
 
     #[test]
-    fn a_state_beyond_the_log_is_begun_after() {
+    fn resets_log_behind_state() {
         assert_eq!(finish(id(3, 9), id(3, 9)), (id(3, 9), 0, Term(3)));
     }
 
     #[test]
-    fn a_state_that_the_log_contradicts_is_begun_after() {
+    fn resets_log_that_conflicts_with_state() {
         assert_eq!(finish(id(3, 4), id(3, 4)), (id(3, 4), 0, Term(3)));
     }
 
     #[test]
-    fn a_state_within_the_log_changes_nothing() {
+    fn keeps_log_that_covers_state() {
         assert_eq!(finish(id(2, 4), id(2, 4)), (id(1, 2), 3, Term(2)));
         assert_eq!(finish(id(1, 2), id(1, 2)), (id(1, 2), 3, Term(2)));
     }
 
     #[test]
-    fn without_the_snapshot_of_just_that_state_nothing_is_done() {
+    fn keeps_log_without_matching_snapshot() {
         assert_eq!(finish(id(3, 9), id(3, 8)), (id(1, 2), 3, Term(2)));
     }
 }

@@ -46,8 +46,9 @@ impl<D: Disk> Reserve<D> {
         let total = disk.total_space(directory).unwrap_or(u64::MAX);
         let bytes = bytes.min(total / PART_OF_ALL);
         let length = disk.open(&directory.join(NAME)).and_then(|file| file.len());
-        let is_held = bytes > 0 && length.is_ok_and(|length| length >= bytes);
-        let state = Arc::new(Mutex::new(ReserveState { is_held, ..ReserveState::default() }));
+        let is_allocated = bytes > 0 && length.is_ok_and(|length| length >= bytes);
+        let state =
+            Arc::new(Mutex::new(ReserveState { is_held: is_allocated, ..ReserveState::default() }));
         Self { disk, directory: directory.to_path_buf(), bytes, state, filling: Arc::default() }
     }
 
@@ -84,7 +85,7 @@ impl<D: Disk> Reserve<D> {
     /// # Errors
     /// Returns I/O errors other than a full disk.
     pub fn fill(&self, free_min: u64) -> io::Result<bool> {
-        let _one_at_a_time = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         let path = self.directory.join(NAME);
         let exists = self.disk.exists(&path)?;
         let releases = {
@@ -103,15 +104,15 @@ impl<D: Disk> Reserve<D> {
         }
         let filled = self.disk.create(&path).and_then(|file| file.hold(self.bytes));
         let mut state = self.state();
-        let is_held = filled.is_ok() && state.releases == releases;
-        state.is_held = is_held;
-        state.is_lacking &= !is_held;
-        if !is_held && self.disk.exists(&path)? {
+        let is_allocated = filled.is_ok() && state.releases == releases;
+        state.is_held = is_allocated;
+        state.is_lacking &= !is_allocated;
+        if !is_allocated && self.disk.exists(&path)? {
             self.disk.remove(&path)?;
         }
         match filled {
             Err(error) if !is_full(&error) => Err(error),
-            _ => Ok(is_held),
+            _ => Ok(is_allocated),
         }
     }
 
@@ -140,7 +141,7 @@ mod tests {
     const BYTES: u64 = 1 << 16;
 
     #[test]
-    fn the_reserve_is_there_when_it_is_needed_and_comes_back_when_there_is_space() {
+    fn reserve_is_released_and_refilled() {
         let (disk, directory) = (SimDisk::new(), Path::new("/node"));
         disk.create_dir(directory).unwrap();
         let reserve = Reserve::open(disk.clone(), directory, BYTES);

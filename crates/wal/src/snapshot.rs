@@ -203,8 +203,8 @@ impl<D: Disk> Snapshots<D> {
         self.retain_arriving(|other, id| other != group || id == meta.id)?;
         let header = encode_header(group, &meta).ok_or(SnapshotError::TooManyMembers)?;
         let path = self.directory.join(arriving_name(group, meta.id));
-        let known = self.disk.exists(&path).map_err(io_error("check for", &path))?;
-        let file = match known {
+        let exists = self.disk.exists(&path).map_err(io_error("check for", &path))?;
+        let file = match exists {
             true => self.disk.open(&path).map_err(io_error("open", &path))?,
             false => self.disk.create(&path).map_err(io_error("create", &path))?,
         };
@@ -212,7 +212,7 @@ impl<D: Disk> Snapshots<D> {
         let head = SnapshotHead { id, membership, membership_id };
         let mut writer = self.writer(group, head, (path, file), OnDrop::Keep);
         let mut page = vec![0; HEADER];
-        if known && writer.read(&mut page, 0)? && page == header {
+        if exists && writer.read(&mut page, 0)? && page == header {
             writer.resume_blocks(meta.bytes)?;
         } else {
             // Truncate first, so that another snapshot's blocks are never mistaken for this one's.
@@ -247,16 +247,16 @@ impl<D: Disk> Snapshots<D> {
     /// # Errors
     /// Returns [`SnapshotError::Io`] on an I/O error.
     pub fn list(&self, group: GroupId) -> Result<Vec<SnapshotMeta>, SnapshotError> {
-        let mut found = Vec::new();
+        let mut snapshots = Vec::new();
         for (other, id) in self.names()? {
             if other == group
                 && let Ok(reader) = self.read(group, id)
             {
-                found.push(reader.meta);
+                snapshots.push(reader.meta);
             }
         }
-        found.sort_by_key(|meta: &SnapshotMeta| meta.id.index);
-        Ok(found)
+        snapshots.sort_by_key(|meta: &SnapshotMeta| meta.id.index);
+        Ok(snapshots)
     }
 
     /// Opens a complete snapshot.
@@ -343,9 +343,9 @@ impl<D: Disk> SnapshotWriter<D> {
         self.bytes += content.len() as u64;
         while !content.is_empty() {
             let room = CONTENT - self.block.len();
-            let (now, later) = content.split_at(room.min(content.len()));
-            self.block.extend_from_slice(now);
-            content = later;
+            let (chunk, rest) = content.split_at(room.min(content.len()));
+            self.block.extend_from_slice(chunk);
+            content = rest;
             if self.block.len() == CONTENT {
                 self.flush()?;
             }
@@ -384,8 +384,8 @@ impl<D: Disk> SnapshotWriter<D> {
     /// first block that is corrupt or truncated, for example by a power loss.
     fn resume_blocks(&mut self, bytes: u64) -> Result<(), SnapshotError> {
         while self.bytes < bytes {
-            let left = usize::try_from(bytes - self.bytes).unwrap_or(usize::MAX);
-            let mut block = vec![0; left.min(CONTENT) + 4];
+            let remaining = usize::try_from(bytes - self.bytes).unwrap_or(usize::MAX);
+            let mut block = vec![0; remaining.min(CONTENT) + 4];
             if !self.read(&mut block, block_offset(self.blocks))? {
                 break;
             }
@@ -458,12 +458,12 @@ impl<D: Disk> SnapshotReceiver<D> {
         if offset > expected {
             return Err(SnapshotError::OutOfOrder { expected, got: offset });
         }
-        let known = usize::try_from(expected - offset).unwrap_or(usize::MAX).min(data.len());
-        let fresh = &data[known..];
-        if expected + fresh.len() as u64 > self.meta.bytes {
+        let overlap = usize::try_from(expected - offset).unwrap_or(usize::MAX).min(data.len());
+        let new_data = &data[overlap..];
+        if expected + new_data.len() as u64 > self.meta.bytes {
             return Err(self.mismatch());
         }
-        self.writer.write(fresh)
+        self.writer.write(new_data)
     }
 
     /// Returns whether all bytes have been received.
@@ -552,8 +552,8 @@ impl<D: Disk> SnapshotReader<D> {
         if self.loaded == Some(block) {
             return Ok(());
         }
-        let left = self.meta.bytes - block * CONTENT as u64;
-        let length = usize::try_from(left).unwrap_or(usize::MAX).min(CONTENT);
+        let remaining = self.meta.bytes - block * CONTENT as u64;
+        let length = usize::try_from(remaining).unwrap_or(usize::MAX).min(CONTENT);
         let offset = block_offset(block);
         let mut bytes = vec![0; length + 4];
         self.loaded = None;

@@ -9,13 +9,13 @@ async fn client(cluster: &Cluster) -> Client {
 }
 
 #[tokio::test]
-async fn every_call_answers() {
+async fn all_calls_succeed() {
     let cluster = Cluster::start(3);
     let client = client(&cluster).await;
     assert_eq!(client.get("k").await, Ok(None));
     let first = client.set("k", "one").await.expect("set");
     assert_eq!(client.append("k", b"+two").await, Ok(7));
-    let read = client.get("k").await.expect("get").expect("there");
+    let read = client.get("k").await.expect("get").expect("exists");
     assert_eq!(read.value, "one+two");
     assert!(read.version > first);
     assert_eq!(
@@ -27,7 +27,7 @@ async fn every_call_answers() {
     assert_eq!(client.delete("k").await, Ok(true));
     assert_eq!(client.delete("k").await, Ok(false));
     let again = client.put_if_version("k", "four", Version::ABSENT).await.expect("put");
-    assert!(again > third, "versions grow through a deletion");
+    assert!(again > third, "versions increase across deletes");
     let status = client.status().await.expect("status");
     assert_eq!((status.leader, status.endpoints.len()), (Some(1), 3));
     assert_eq!(client.cluster_status().await.expect("status").nodes.len(), 1);
@@ -37,7 +37,7 @@ async fn every_call_answers() {
 }
 
 #[tokio::test]
-async fn a_batch_answers_each_operation_in_its_kind() {
+async fn batch_returns_result_per_operation() {
     let cluster = Cluster::start(1);
     let client = client(&cluster).await;
     let ops =
@@ -58,20 +58,20 @@ async fn a_batch_answers_each_operation_in_its_kind() {
 }
 
 #[tokio::test]
-async fn a_transaction_happens_whole_or_not_at_all() {
+async fn transaction_is_atomic() {
     let cluster = Cluster::start(1);
     let client = client(&cluster).await;
     let version = client.set("a", "1").await.expect("set");
     let both = [Op::set("a", "2"), Op::set("b", "2")];
-    let held = [Compare::version("a", version), Compare::absent("b")];
-    let done = client.transaction(held.clone(), both.clone()).await.expect("transaction");
-    assert_eq!(done.map(|results| results.len()), Some(2));
-    assert_eq!(client.transaction(held, both).await, Ok(None));
+    let compares = [Compare::version("a", version), Compare::absent("b")];
+    let outcome = client.transaction(compares.clone(), both.clone()).await.expect("transaction");
+    assert_eq!(outcome.map(|results| results.len()), Some(2));
+    assert_eq!(client.transaction(compares, both).await, Ok(None));
     assert_eq!(cluster.store().value("b"), Some("2".into()));
 }
 
 #[tokio::test]
-async fn many_calls_at_once_share_a_client() {
+async fn concurrent_calls_share_client() {
     let cluster = Cluster::start(3);
     let client = client(&cluster).await;
     let writers: Vec<_> = (0..50)
@@ -92,39 +92,39 @@ async fn many_calls_at_once_share_a_client() {
         assert_eq!(cluster.store().value(&format!("k{key}")).map(|v| v.len()), Some(100));
     }
     let store = cluster.store();
-    let mut seqs: Vec<_> = store.stamps.iter().map(|stamp| stamp.seq).collect();
+    let mut seqs: Vec<_> = store.stamps.iter().map(|request_id| request_id.seq).collect();
     seqs.sort_unstable();
-    assert_eq!(seqs, (1..=500).collect::<Vec<_>>(), "each write has a number of its own");
-    assert!(store.stamps.iter().all(|stamp| stamp.low <= stamp.seq));
+    assert_eq!(seqs, (1..=500).collect::<Vec<_>>(), "sequence numbers are unique");
+    assert!(store.stamps.iter().all(|request_id| request_id.low <= request_id.seq));
 }
 
 #[tokio::test]
-async fn a_password_is_shown() {
+async fn authenticates_with_password() {
     let cluster = Cluster::with_password(1, "swordfish");
     let options = Options::default().password("swordfish");
-    let client = Client::connect(&cluster.addresses, options).await.expect("let in");
-    client.set("k", "v").await.expect("let in");
+    let client = Client::connect(&cluster.addresses, options).await.expect("authenticated");
+    client.set("k", "v").await.expect("authenticated");
     for options in [Options::default(), Options::default().password("guess")] {
-        let refused = Client::connect(&cluster.addresses, options).await.expect_err("refused");
-        assert_eq!(refused.outcome(), Outcome::NotApplied);
-        let Error::NotApplied { reason, .. } = refused else { panic!("{refused}") };
+        let error = Client::connect(&cluster.addresses, options).await.expect_err("rejected");
+        assert_eq!(error.outcome(), Outcome::NotApplied);
+        let Error::NotApplied { reason, .. } = error else { panic!("{error}") };
         assert_eq!(reason, Reason::Unauthenticated);
     }
 }
 
 #[tokio::test]
-async fn what_is_too_large_is_not_sent() {
+async fn rejects_oversized_write() {
     let cluster = Cluster::start(1);
     let client = client(&cluster).await;
-    let refused = client.set("k", vec![0; 8 << 20]).await.expect_err("too large");
-    assert_eq!(refused.outcome(), Outcome::NotApplied);
+    let error = client.set("k", vec![0; 8 << 20]).await.expect_err("too large");
+    assert_eq!(error.outcome(), Outcome::NotApplied);
     client.set("k", vec![0; (8 << 20) - 1]).await.expect("just fits");
-    let read = client.get("k").await.expect("get").expect("there");
+    let read = client.get("k").await.expect("get").expect("exists");
     assert_eq!(read.value.len(), (8 << 20) - 1);
 }
 
 #[test]
-fn the_blocking_client_does_the_same() {
+fn blocking_client_works() {
     let server = tokio::runtime::Runtime::new().expect("threads");
     let cluster = server.block_on(async { Cluster::start(2) });
     let client = blocking::Client::connect(&cluster.addresses, Options::default()).expect("open");
@@ -138,7 +138,7 @@ fn the_blocking_client_does_the_same() {
     for thread in threads {
         thread.join().expect("no panic");
     }
-    let read = client.get("k").expect("get").expect("there");
+    let read = client.get("k").expect("get").expect("exists");
     assert_eq!(read.value, "vxxxx");
     assert!(read.version > version);
     assert_eq!(client.batch([Op::delete("k")]), Ok(vec![OpResult::Delete { found: true }]));

@@ -98,8 +98,8 @@ impl Cluster {
     }
 
     /// Injects faults into the next key operations of `node`.
-    pub fn plan(&self, node: u64, tricks: &[Trick]) {
-        self.store().tricks.entry(node).or_default().extend(tricks);
+    pub fn plan(&self, node: u64, faults: &[Trick]) {
+        self.store().tricks.entry(node).or_default().extend(faults);
     }
 }
 
@@ -137,24 +137,28 @@ impl FakeNode {
         call: impl FnOnce(&mut Store) -> Result<T, Failure>,
     ) -> Result<Response<T>, Status> {
         self.store().asked.push(self.id);
-        let trick = self.store().tricks.get_mut(&self.id).and_then(VecDeque::pop_front);
-        match trick {
+        let fault = self.store().tricks.get_mut(&self.id).and_then(VecDeque::pop_front);
+        match fault {
             Some(Trick::NoLeader) => {
                 return Err(Failure::may_retry(FailureCode::NoLeader, "no leader").into());
             }
             Some(Trick::Refuse) => {
-                return Err(Failure::not_applied(FailureCode::Unauthenticated, "who?").into());
+                return Err(Failure::not_applied(
+                    FailureCode::Unauthenticated,
+                    "unknown credentials",
+                )
+                .into());
             }
             Some(Trick::Hang) => tokio::time::sleep(Duration::from_secs(3600)).await,
             _ => {}
         }
-        let answer = call(&mut self.store());
-        match trick {
+        let result = call(&mut self.store());
+        match fault {
             Some(Trick::LoseAnswer) => Err(Status::unavailable("connection reset")),
             Some(Trick::Unsure) => {
                 Err(Failure::unknown(FailureCode::Timeout, "not committed in time").into())
             }
-            _ => answer.map(Response::new).map_err(Status::from),
+            _ => result.map(Response::new).map_err(Status::from),
         }
     }
 
@@ -166,7 +170,7 @@ impl FakeNode {
     ) -> Result<(Answer, u64), Status> {
         let apply = |store: &mut Store| {
             let session = session.ok_or_else(|| {
-                Failure::not_applied(FailureCode::Invalid, "a write without a stamp")
+                Failure::not_applied(FailureCode::Invalid, "write has no request id")
             })?;
             Ok((store.apply(session, &compares, ops)?, store.log_time_ms))
         };
@@ -190,14 +194,14 @@ impl Store {
         }
         let lowest = self.low.entry(client_id.clone()).or_default();
         if seq < *lowest || self.log_time_ms > deadline_ms {
-            return Err(Failure::unknown(FailureCode::Expired, "the record is gone"));
+            return Err(Failure::unknown(FailureCode::Expired, "completion record has expired"));
         }
         *lowest = low.max(*lowest);
         let lowest = *lowest;
         self.records.retain(|(client, seq), _| *client != client_id || *seq >= lowest);
-        let answer = self.execute(compares, ops);
-        self.records.insert((client_id, seq), answer.clone());
-        answer
+        let result = self.execute(compares, ops);
+        self.records.insert((client_id, seq), result.clone());
+        result
     }
 
     fn execute(&mut self, compares: &[Compare], ops: Vec<Op>) -> Result<Answer, Failure> {
@@ -272,43 +276,43 @@ impl Kv for FakeNode {
 
     async fn set(&self, request: Request<SetRequest>) -> Reply<SetResponse> {
         let SetRequest { session, key, value } = request.into_inner();
-        let (answer, log_time_ms) = self
+        let (result, log_time_ms) = self
             .apply(session, vec![], op(Wire::Set(SetOp { key, value, ..SetOp::default() })))
             .await?;
-        Ok(Response::new(SetResponse { version: answer.results[0].version, log_time_ms }))
+        Ok(Response::new(SetResponse { version: result.results[0].version, log_time_ms }))
     }
 
     async fn put_if_version(&self, request: Request<PutIfVersionRequest>) -> Reply<SetResponse> {
         let PutIfVersionRequest { session, key, value, version } = request.into_inner();
         let compares = vec![Compare { key: key.clone(), version }];
         let ops = op(Wire::Set(SetOp { key: key.clone(), value, ..SetOp::default() }));
-        let (answer, log_time_ms) = self.apply(session, compares, ops).await?;
-        if !answer.succeeded {
+        let (result, log_time_ms) = self.apply(session, compares, ops).await?;
+        if !result.succeeded {
             let version = self.store().keys.get(&key).map_or(0, |key| key.1);
             return Err(Failure::version_mismatch(version).into());
         }
-        Ok(Response::new(SetResponse { version: answer.results[0].version, log_time_ms }))
+        Ok(Response::new(SetResponse { version: result.results[0].version, log_time_ms }))
     }
 
     async fn append(&self, request: Request<AppendRequest>) -> Reply<AppendResponse> {
         let AppendRequest { session, key, value } = request.into_inner();
-        let (answer, log_time_ms) =
+        let (result, log_time_ms) =
             self.apply(session, vec![], op(Wire::Append(AppendOp { key, value }))).await?;
-        let OpResult { length, version, .. } = answer.results[0];
+        let OpResult { length, version, .. } = result.results[0];
         Ok(Response::new(AppendResponse { length, version, log_time_ms }))
     }
 
     async fn delete(&self, request: Request<DeleteRequest>) -> Reply<DeleteResponse> {
         let DeleteRequest { session, key } = request.into_inner();
-        let (answer, log_time_ms) =
+        let (result, log_time_ms) =
             self.apply(session, vec![], op(Wire::Delete(DeleteOp { key }))).await?;
-        Ok(Response::new(DeleteResponse { found: answer.results[0].found, log_time_ms }))
+        Ok(Response::new(DeleteResponse { found: result.results[0].found, log_time_ms }))
     }
 
     async fn batch(&self, request: Request<BatchRequest>) -> Reply<BatchResponse> {
         let BatchRequest { session, ops } = request.into_inner();
-        let (answer, log_time_ms) = self.apply(session, vec![], ops).await?;
-        Ok(Response::new(BatchResponse { results: answer.results, log_time_ms }))
+        let (result, log_time_ms) = self.apply(session, vec![], ops).await?;
+        Ok(Response::new(BatchResponse { results: result.results, log_time_ms }))
     }
 
     async fn transaction(
@@ -316,8 +320,8 @@ impl Kv for FakeNode {
         request: Request<TransactionRequest>,
     ) -> Reply<TransactionResponse> {
         let TransactionRequest { session, compares, ops } = request.into_inner();
-        let (answer, log_time_ms) = self.apply(session, compares, ops).await?;
-        let Answer { succeeded, results } = answer;
+        let (result, log_time_ms) = self.apply(session, compares, ops).await?;
+        let Answer { succeeded, results } = result;
         Ok(Response::new(TransactionResponse { succeeded, results, log_time_ms }))
     }
 

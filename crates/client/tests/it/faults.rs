@@ -19,24 +19,24 @@ async fn client(cluster: &Cluster) -> Client {
 }
 
 #[tokio::test]
-async fn a_lost_answer_does_not_apply_twice() {
-    for trick in [Trick::LoseAnswer, Trick::Unsure, Trick::NoLeader, Trick::Hang] {
+async fn retry_applies_once() {
+    for fault in [Trick::LoseAnswer, Trick::Unsure, Trick::NoLeader, Trick::Hang] {
         let cluster = Cluster::start(3);
         let client = client(&cluster).await;
-        cluster.plan(1, &[trick]);
-        assert_eq!(client.append("k", "x").await, Ok(1), "{trick:?}");
-        assert_eq!(client.append("k", "x").await, Ok(2), "{trick:?}");
+        cluster.plan(1, &[fault]);
+        assert_eq!(client.append("k", "x").await, Ok(1), "{fault:?}");
+        assert_eq!(client.append("k", "x").await, Ok(2), "{fault:?}");
         let store = cluster.store();
-        assert_eq!(store.value("k"), Some("xx".into()), "{trick:?}");
+        assert_eq!(store.value("k"), Some("xx".into()), "{fault:?}");
         // The retry carried exactly the request id of the first attempt.
-        let [.., retry, next] = &store.stamps[..] else { panic!("{trick:?}") };
-        assert!(store.stamps.iter().filter(|stamp| stamp.seq == 1).all(|stamp| stamp == retry));
-        assert_eq!((next.seq, next.low), (2, 2), "{trick:?}");
+        let [.., retry, next] = &store.stamps[..] else { panic!("{fault:?}") };
+        assert!(store.stamps.iter().filter(|id| id.seq == 1).all(|id| id == retry));
+        assert_eq!((next.seq, next.low), (2, 2), "{fault:?}");
     }
 }
 
 #[tokio::test]
-async fn a_compare_that_held_once_still_holds_for_its_retry() {
+async fn retried_compare_and_set_returns_first_result() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
     cluster.plan(1, &[Trick::LoseAnswer]);
@@ -48,37 +48,37 @@ async fn a_compare_that_held_once_still_holds_for_its_retry() {
 }
 
 #[tokio::test]
-async fn without_a_leader_nothing_was_applied() {
+async fn no_leader_is_retryable() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
     for node in [1, 2] {
         cluster.plan(node, &[Trick::NoLeader; 1000]);
     }
     let start = Instant::now();
-    let mut refused = client.set("k", "v").await.expect_err("no leader");
+    let mut error = client.set("k", "v").await.expect_err("no leader");
     assert!(start.elapsed() < options().timeout + Duration::from_secs(5));
     for _ in 0..5 {
-        if refused.outcome() == Outcome::MayRetry {
+        if error.outcome() == Outcome::MayRetry {
             break;
         }
         // On a loaded machine, the last attempt may still be in flight at the timeout.
-        refused = client.set("k", "v").await.expect_err("no leader");
+        error = client.set("k", "v").await.expect_err("no leader");
     }
-    assert_eq!(refused.outcome(), Outcome::MayRetry, "{refused}");
+    assert_eq!(error.outcome(), Outcome::MayRetry, "{error}");
     assert_eq!(client.get("k").await.expect_err("no leader").outcome(), Outcome::MayRetry);
     assert_eq!(cluster.store().value("k"), None);
 }
 
 #[tokio::test]
-async fn when_no_answer_comes_nobody_knows() {
+async fn no_response_is_unknown_outcome() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
-    for trick in [Trick::LoseAnswer, Trick::Unsure, Trick::Hang] {
+    for fault in [Trick::LoseAnswer, Trick::Unsure, Trick::Hang] {
         for node in [1, 2] {
-            cluster.plan(node, &[trick; 100]);
+            cluster.plan(node, &[fault; 100]);
         }
-        let unsure = client.append("k", "x").await.expect_err("no answer");
-        assert_eq!(unsure.outcome(), Outcome::Unknown, "{trick:?}: {unsure}");
+        let error = client.append("k", "x").await.expect_err("no response");
+        assert_eq!(error.outcome(), Outcome::Unknown, "{fault:?}: {error}");
         for node in [1, 2] {
             cluster.store().clear_tricks(node);
         }
@@ -88,33 +88,33 @@ async fn when_no_answer_comes_nobody_knows() {
 }
 
 #[tokio::test]
-async fn a_doubt_outlives_a_later_refusal() {
+async fn rejected_retry_is_unknown_outcome() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
     cluster.plan(1, &[Trick::LoseAnswer]);
     cluster.plan(2, &[Trick::Refuse]);
-    let unsure = client.set("k", "v").await.expect_err("refused at last");
-    assert_eq!(unsure.outcome(), Outcome::Unknown, "{unsure}");
+    let error = client.set("k", "v").await.expect_err("retry is rejected");
+    assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     assert_eq!(cluster.store().value("k"), Some("v".into()), "the first attempt had applied it");
 }
 
 #[tokio::test]
-async fn nodes_that_are_not_there_are_passed_over() {
+async fn skips_unreachable_nodes() {
     let cluster = Cluster::start(1);
-    let gone = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let mut addresses = vec![gone.local_addr().expect("bound").to_string()];
-    drop(gone);
+    let closed = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let mut addresses = vec![closed.local_addr().expect("bound").to_string()];
+    drop(closed);
     addresses.extend(cluster.addresses.clone());
-    let client = Client::connect(&addresses, options()).await.expect("the other one");
+    let client = Client::connect(&addresses, options()).await.expect("second address is reachable");
     assert_eq!(client.append("k", "x").await, Ok(1));
     assert_eq!(client.transfer(1, 1).await, Ok(1));
-    let nobody = Client::connect(&addresses[..1], options()).await.expect_err("nobody there");
-    assert_eq!(nobody.outcome(), Outcome::MayRetry, "{nobody}");
-    assert!(nobody.to_string().contains(&addresses[0]), "{nobody}");
+    let error = Client::connect(&addresses[..1], options()).await.expect_err("unreachable");
+    assert_eq!(error.outcome(), Outcome::MayRetry, "{error}");
+    assert!(error.to_string().contains(&addresses[0]), "{error}");
 }
 
 #[tokio::test]
-async fn other_nodes_are_found_and_used() {
+async fn discovers_other_nodes() {
     let cluster = Cluster::start(3);
     let options = Options { discover: true, ..options() };
     let client = Client::connect(&cluster.addresses[2..], options).await.expect("reachable");
@@ -126,7 +126,7 @@ async fn other_nodes_are_found_and_used() {
 }
 
 #[tokio::test]
-async fn a_transfer_is_asked_for_until_it_succeeds() {
+async fn retries_leadership_transfer() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
     cluster.plan(1, &[Trick::LoseAnswer, Trick::NoLeader]);
@@ -137,31 +137,31 @@ async fn a_transfer_is_asked_for_until_it_succeeds() {
 }
 
 #[tokio::test]
-async fn a_change_of_members_is_not_sent_twice() {
+async fn membership_change_is_not_retried() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
     cluster.plan(1, &[Trick::LoseAnswer]);
-    let unsure = client.add_replica(1, 4).await.expect_err("no answer");
-    assert_eq!(unsure.outcome(), Outcome::Unknown);
+    let error = client.add_replica(1, 4).await.expect_err("no response");
+    assert_eq!(error.outcome(), Outcome::Unknown);
     cluster.plan(2, &[Trick::NoLeader]);
     assert_eq!(client.add_replica(1, 4).await.expect("retried").voters, vec![4]);
 }
 
 #[tokio::test]
-async fn a_write_that_nobody_awaits_frees_its_record() {
+async fn cancelled_write_advances_low_water_mark() {
     let cluster = Cluster::start(1);
     let client = client(&cluster).await;
     cluster.plan(1, &[Trick::Hang]);
-    let given_up = tokio::time::timeout(Duration::from_millis(50), client.set("k", "v")).await;
-    assert!(given_up.is_err());
+    let timed_out = tokio::time::timeout(Duration::from_millis(50), client.set("k", "v")).await;
+    assert!(timed_out.is_err());
     client.set("k", "w").await.expect("set");
     let store = cluster.store();
-    let last = store.stamps.last().expect("a stamp");
+    let last = store.stamps.last().expect("a request id");
     assert_eq!((last.seq, last.low), (2, 2));
 }
 
 #[tokio::test]
-async fn a_long_pause_does_not_spoil_the_deadline() {
+async fn idle_client_refreshes_deadline() {
     let cluster = Cluster::start(1);
     cluster.store().retention_ms = 400;
     let client = client(&cluster).await;
@@ -173,22 +173,22 @@ async fn a_long_pause_does_not_spoil_the_deadline() {
 }
 
 #[tokio::test]
-async fn an_expired_record_is_an_unknown_outcome() {
+async fn expired_deadline_is_unknown_outcome() {
     let cluster = Cluster::start(2);
     let client = client(&cluster).await;
     cluster.store().log_time_ms += 601_000;
-    let unsure = client.set("k", "v").await.expect_err("too late");
-    assert_eq!(unsure.outcome(), Outcome::Unknown, "{unsure}");
+    let error = client.set("k", "v").await.expect_err("too late");
+    assert_eq!(error.outcome(), Outcome::Unknown, "{error}");
     client.set("k", "v").await.expect("a fresh deadline");
 }
 
 /// A node must accept a connection promptly, but may take longer to open a view.
 #[tokio::test]
-async fn a_view_of_a_busy_node_is_waited_for_as_any_call_is() {
+async fn open_views_waits_for_slow_node() {
     let cluster = Cluster::start(1);
     let client = Client::connect(&cluster.addresses, Options::default()).await.expect("reachable");
     // The first two attempts time out after one and two seconds.
     cluster.plan(1, &[Trick::Hang, Trick::Hang]);
-    let views = client.open_views().await.expect("the third attempt has an answer");
+    let views = client.open_views().await.expect("third attempt succeeds");
     assert_eq!(views.groups.len(), 1);
 }

@@ -21,7 +21,7 @@ async fn client(cluster: &Cluster) -> Client {
 }
 
 #[tokio::test]
-async fn one_holder_at_a_time_with_growing_tokens() {
+async fn lock_is_exclusive_with_increasing_tokens() {
     let cluster = Cluster::start(1);
     let (busy, last) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let mut holders = Vec::new();
@@ -45,7 +45,7 @@ async fn one_holder_at_a_time_with_growing_tokens() {
 }
 
 #[tokio::test]
-async fn a_holder_that_went_away_is_succeeded_after_its_lease() {
+async fn expired_lease_is_taken_over() {
     let cluster = Cluster::start(1);
     let first = Lock::new(client(&cluster).await, "lock", "first", LEASE);
     let second = Lock::new(client(&cluster).await, "lock", "second", LEASE);
@@ -55,12 +55,12 @@ async fn a_holder_that_went_away_is_succeeded_after_its_lease() {
     assert!(start.elapsed() >= LEASE, "{:?}", start.elapsed());
     assert!(held.fencing_token() > stale.fencing_token());
     // The stale holder detects the takeover and cannot release the lock.
-    assert!(!stale.release().await.expect("answered"));
-    assert!(held.release().await.expect("answered"));
+    assert!(!stale.release().await.expect("store responds"));
+    assert!(held.release().await.expect("store responds"));
 }
 
 #[tokio::test]
-async fn a_holder_that_renews_keeps_it() {
+async fn renewal_keeps_lock() {
     let cluster = Cluster::start(1);
     let first = Lock::new(client(&cluster).await, "lock", "first", LEASE);
     let second = Lock::new(client(&cluster).await, "lock", "second", LEASE);
@@ -69,11 +69,11 @@ async fn a_holder_that_renews_keeps_it() {
     let waiting = tokio::spawn(async move { second.acquire().await.map(drop) });
     for _ in 0..6 {
         tokio::time::sleep(LEASE / 4).await;
-        assert!(held.renew().await.expect("answered"));
+        assert!(held.renew().await.expect("store responds"));
     }
     assert!(!waiting.is_finished());
     assert!(held.is_current());
     assert_eq!(held.fencing_token(), token);
-    assert!(held.release().await.expect("answered"));
+    assert!(held.release().await.expect("store responds"));
     waiting.await.expect("no panic").expect("acquired in turn");
 }

@@ -25,7 +25,7 @@ async fn client(cluster: &Cluster) -> Client {
 }
 
 #[tokio::test]
-async fn calls_go_to_the_node_that_leads_the_slot() {
+async fn routes_calls_to_slot_leader() {
     let cluster = Cluster::start(3);
     let client = client(&cluster).await;
     for second in [true, false, true] {
@@ -36,19 +36,19 @@ async fn calls_go_to_the_node_that_leads_the_slot() {
 }
 
 #[tokio::test]
-async fn a_leader_that_does_not_answer_is_left_for_any_other_node() {
+async fn fails_over_from_unresponsive_leader() {
     let cluster = Cluster::start(3);
     let client = client(&cluster).await;
     cluster.plan(3, &[Trick::LoseAnswer]);
     assert_eq!(client.append(key(1, true), "v").await, Ok(1));
     assert_eq!(client.append(key(1, true), "v").await, Ok(2), "applied once");
-    let asked = cluster.store().asked.clone();
-    assert_eq!(asked[0], 3);
-    assert!(asked[1..].iter().all(|node| *node != 3), "{asked:?}");
+    let contacted = cluster.store().asked.clone();
+    assert_eq!(contacted[0], 3);
+    assert!(contacted[1..].iter().all(|node| *node != 3), "{contacted:?}");
 }
 
 #[tokio::test]
-async fn a_batch_is_a_write_for_each_slot_and_its_results_are_in_order() {
+async fn splits_batch_by_slot() {
     let cluster = Cluster::start(3);
     let client = client(&cluster).await;
     let (a, b) = (key(1, false), key(2, true));
@@ -63,16 +63,16 @@ async fn a_batch_is_a_write_for_each_slot_and_its_results_are_in_order() {
         })
         .collect();
     assert_eq!(lengths, [2, 1, 3, 1]);
-    let mut asked = cluster.store().asked.clone();
-    asked.sort_unstable();
-    assert_eq!(asked, [2, 3]);
+    let mut contacted = cluster.store().asked.clone();
+    contacted.sort_unstable();
+    assert_eq!(contacted, [2, 3]);
     let seqs: std::collections::BTreeSet<u64> =
-        cluster.store().stamps.iter().map(|stamp| stamp.seq).collect();
-    assert_eq!(seqs.len(), 2, "each part has a stamp of its own");
+        cluster.store().stamps.iter().map(|request_id| request_id.seq).collect();
+    assert_eq!(seqs.len(), 2, "each slot gets its own request id");
 }
 
 #[tokio::test]
-async fn configurations_are_asked_for_and_changed() {
+async fn queries_and_changes_configuration() {
     let cluster = Cluster::start(1);
     let client = client(&cluster).await;
     assert_eq!(client.slots(None).await.expect("slots").epoch, 7);

@@ -70,11 +70,12 @@ impl Client {
         self.seen
     }
 
-    /// Reads each key once, retrying until a node replies. Returns `None` if `until` passes first.
+    /// Reads each key once, retrying until a node replies. Returns `None` if `deadline` passes
+    /// first.
     pub(super) async fn read_all(
         mut self,
         keys: Vec<Bytes>,
-        until: Instant,
+        deadline: Instant,
     ) -> Option<Vec<Operation>> {
         for key in keys {
             loop {
@@ -85,7 +86,7 @@ impl Client {
                 if matches!(last, Some(Outcome::Known { .. })) {
                     break;
                 }
-                if Instant::now() >= until {
+                if Instant::now() >= deadline {
                     return None;
                 }
                 sleep(RECONNECT_PAUSE).await;
@@ -104,22 +105,22 @@ impl Client {
         for request in &batch {
             encode(request, &mut out);
         }
-        let (call, until) = (self.shared.now(), tokio::time::Instant::now() + reply_timeout);
-        let mut alive = tokio::time::timeout_at(until, connection.stream.write_all(&out))
+        let (call, deadline) = (self.shared.now(), tokio::time::Instant::now() + reply_timeout);
+        let mut is_alive = tokio::time::timeout_at(deadline, connection.stream.write_all(&out))
             .await
             .is_ok_and(|written| written.is_ok());
         for request in batch {
             let mut reply = None;
-            if alive {
-                reply = tokio::time::timeout_at(until, connection.answer(&request)).await.ok();
-                alive = reply.as_ref().is_some_and(Option::is_some);
+            if is_alive {
+                reply = tokio::time::timeout_at(deadline, connection.answer(&request)).await.ok();
+                is_alive = reply.as_ref().is_some_and(Option::is_some);
             }
             let outcome = Outcome::of(reply.flatten(), self.shared.now());
             self.seen.push(Operation { client: self.id, request, call, outcome });
         }
         // Drop a connection with an outstanding reply, which would be attributed to the next
         // request. Occasionally drop a healthy one too.
-        if !alive || self.random.chance(20) {
+        if !is_alive || self.random.chance(20) {
             self.connection = None;
         }
         true

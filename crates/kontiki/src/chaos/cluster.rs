@@ -126,8 +126,8 @@ impl Cluster {
     pub(super) fn format(dir: &Path, count: u64) -> Result<Self> {
         let mut free = FreePorts::default();
         let mut port = |id: u64| -> Result<u16> {
-            let suits = |port| TcpListener::bind(advertised_address(id, port)).is_ok();
-            free.choose(suits).context("cannot find a free port")
+            let is_bindable = |port| TcpListener::bind(advertised_address(id, port)).is_ok();
+            free.choose(is_bindable).context("cannot find a free port")
         };
         let mut nodes = Vec::new();
         for id in 1..=count {
@@ -143,9 +143,9 @@ impl Cluster {
         }
         drop(free);
         fs::create_dir_all(dir).with_context(|| format!("cannot use {}", dir.display()))?;
-        let founders: Vec<_> =
+        let initial_members: Vec<_> =
             nodes.iter().map(|node| (NodeId(node.id), node.dir.as_path())).collect();
-        kontiki_node::format_cluster(&founders, founders.len(), 1)?;
+        kontiki_node::format_cluster(&initial_members, initial_members.len(), 1)?;
         Ok(Self { nodes })
     }
 

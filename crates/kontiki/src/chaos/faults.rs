@@ -151,30 +151,30 @@ impl Faults {
             _ => FaultKind::CutClients,
         };
         let all: Vec<u64> = (1..=self.nodes).collect();
-        let one = *random.pick(&all)?;
-        let others: Vec<u64> = all.iter().copied().filter(|&node| node != one).collect();
-        let other = *random.pick(&others)?;
-        let both = |some: &BTreeSet<u64>| {
+        let target = *random.pick(&all)?;
+        let others: Vec<u64> = all.iter().copied().filter(|&node| node != target).collect();
+        let peer = *random.pick(&others)?;
+        let partition = |side: &BTreeSet<u64>| {
             let pairs = all.iter().flat_map(|&from| all.iter().map(move |&to| (from, to)));
-            pairs.filter(|(from, to)| some.contains(from) != some.contains(to)).collect()
+            pairs.filter(|(from, to)| side.contains(from) != side.contains(to)).collect()
         };
         let (nodes, cut): (BTreeSet<u64>, Vec<_>) = match kind {
             FaultKind::Kill | FaultKind::RestartLoop | FaultKind::Terminate | FaultKind::Freeze => {
-                ([one].into(), Vec::new())
+                ([target].into(), Vec::new())
             }
             FaultKind::KillAll => (all.iter().copied().collect(), Vec::new()),
-            FaultKind::Isolate => (BTreeSet::new(), both(&[one].into())),
-            FaultKind::Split => (BTreeSet::new(), both(&[one, other].into())),
-            FaultKind::OneWay => (BTreeSet::new(), vec![(one, other)]),
-            FaultKind::CutClients => (BTreeSet::new(), vec![(CLIENTS, one)]),
+            FaultKind::Isolate => (BTreeSet::new(), partition(&[target].into())),
+            FaultKind::Split => (BTreeSet::new(), partition(&[target, peer].into())),
+            FaultKind::OneWay => (BTreeSet::new(), vec![(target, peer)]),
+            FaultKind::CutClients => (BTreeSet::new(), vec![(CLIENTS, target)]),
         };
         if self.active.iter().any(|fault| !fault.nodes.is_disjoint(&nodes)) {
             return None;
         }
         let link = if random.chance(500) { LinkState::Held } else { LinkState::Broken };
-        let again = if kind == FaultKind::RestartLoop { random.between(2, 5) } else { 0 };
+        let repeats = if kind == FaultKind::RestartLoop { random.between(2, 5) } else { 0 };
         let until = now + kind.time(random);
-        Some(Fault { kind, until, nodes, cut, link, again })
+        Some(Fault { kind, until, nodes, cut, link, again: repeats })
     }
 }
 

@@ -43,14 +43,14 @@ pub(crate) fn run(args: &ChaosArgs) -> Result<()> {
     if dir.exists() {
         bail!("{} exists\nhint: chaos needs a directory that does not exist yet", dir.display());
     }
-    let judged = run_test(args, seed, &dir);
-    match &judged {
+    let result = run_test(args, seed, &dir);
+    match &result {
         Ok(()) if !args.keep => {
             fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))?;
         }
         _ => eprintln!("kept: {}", dir.display()),
     }
-    judged
+    result
 }
 
 fn run_test(args: &ChaosArgs, seed: u64, dir: &Path) -> Result<()> {
@@ -141,18 +141,18 @@ fn read_everything(
         })
         .collect();
     let keys: Vec<Bytes> = keys.into_iter().collect();
-    let until = Instant::now() + HEALING_MAX;
+    let deadline = Instant::now() + HEALING_MAX;
     let readers: Vec<_> = (0..args.nodes)
         .map(|at| {
             let address = shared.addresses[at as usize];
             let shared = ClientContext { addresses: Arc::new(vec![address]), ..shared.clone() };
             let client = Client::new(args.clients + 1 + at, shared, random.fork());
-            runtime.spawn(client.read_all(keys.clone(), until))
+            runtime.spawn(client.read_all(keys.clone(), deadline))
         })
         .collect();
     for (reader, node) in readers.into_iter().zip(1..) {
         match runtime.block_on(reader).context("a reader has panicked")? {
-            Some(seen) => history.operations.extend(seen),
+            Some(operations) => history.operations.extend(operations),
             None => bail!("node {node} did not recover within {HEALING_MAX:?} after the faults"),
         }
     }
@@ -166,19 +166,19 @@ fn print_summary(history: &History, under_faults: usize, faults: &Faults) {
         .collect();
     println!("faults: {}", counts.join(", "));
     let (mut known, mut refused, mut unknown) = (0, 0, 0);
-    let mut answers: Vec<u64> = Vec::new();
+    let mut reply_times: Vec<u64> = Vec::new();
     for operation in &history.operations {
         match operation.outcome {
             Outcome::Known { at, .. } => {
                 known += 1;
-                answers.push(at);
+                reply_times.push(at);
             }
             Outcome::Refused { .. } => refused += 1,
             Outcome::Unknown => unknown += 1,
         }
     }
-    answers.sort_unstable();
-    let gap = answers.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0);
+    reply_times.sort_unstable();
+    let gap = reply_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0);
     println!(
         "operations: {known} answered ({} of them after the faults), {refused} refused, {unknown} of \
          unknown outcome",
@@ -189,9 +189,9 @@ fn print_summary(history: &History, under_faults: usize, faults: &Faults) {
 
 fn check_history(args: &ChaosArgs, history: &History, dir: &Path) -> Result<()> {
     let clocks = Clocks { ahead: CLOCK_AHEAD, behind: Some(CLOCK_BEHIND) };
-    let began = Instant::now();
+    let start = Instant::now();
     let verdict = check(history, &Budget { clocks, ..Budget::default() });
-    eprintln!("checked in {:.2} s", began.elapsed().as_secs_f64());
+    eprintln!("checked in {:.2} s", start.elapsed().as_secs_f64());
     match verdict {
         Verdict::Linearizable(effort) => {
             println!(
@@ -253,12 +253,12 @@ mod tests {
     use crate::cli::{Cli, Command};
 
     #[test]
-    fn a_stale_read_fails_the_run_and_is_drawn() {
+    fn stale_read_fails_and_writes_timeline() {
         let Command::Chaos(args) = Cli::parse_from(["kontiki", "chaos"]).command else {
             panic!("another command")
         };
         let dir = std::env::temp_dir().join(format!("kontiki-judge-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("a folder");
+        fs::create_dir_all(&dir).expect("create temp dir");
         let known = |reply, at| Outcome::Known { reply, at };
         let mut history = History::default();
         let ok = || Reply::Simple("OK".into());
@@ -272,6 +272,6 @@ mod tests {
         let page = fs::read_to_string(dir.join("violation.html")).expect("the page");
         assert!(page.contains("No order explains this answer"));
         assert!(dir.join("history.jsonl").exists());
-        fs::remove_dir_all(&dir).expect("the folder");
+        fs::remove_dir_all(&dir).expect("remove temp dir");
     }
 }

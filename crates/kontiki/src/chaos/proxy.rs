@@ -106,8 +106,8 @@ impl Links {
     }
 
     /// Returns the node that owns the socket with this local address.
-    fn source(&self, end: SocketAddr) -> Option<Source> {
-        let socket = format!("socket:[{}]", inode_of(end)?);
+    fn source(&self, address: SocketAddr) -> Option<Source> {
+        let socket = format!("socket:[{}]", inode_of(address)?);
         let pids = self.pids().clone();
         let owns = |pid: u32| {
             let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
@@ -118,9 +118,9 @@ impl Links {
 }
 
 /// Looks up the inode of the socket with this local address in `/proc/net/tcp`.
-fn inode_of(end: SocketAddr) -> Option<u64> {
+fn inode_of(address: SocketAddr) -> Option<u64> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
-    let port = format!(":{:04X}", end.port());
+    let port = format!(":{:04X}", address.port());
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         (fields.get(1)?.ends_with(&port)).then(|| fields.get(9)?.parse().ok())?
@@ -135,15 +135,15 @@ async fn join(
     if !until_open(&mut link).await {
         return Ok(());
     }
-    let onward = TcpStream::connect(to).await?;
+    let upstream = TcpStream::connect(to).await?;
     stream.set_nodelay(true)?;
-    onward.set_nodelay(true)?;
+    upstream.set_nodelay(true)?;
     let (stream_in, stream_out) = stream.into_split();
-    let (onward_in, onward_out) = onward.into_split();
+    let (upstream_in, upstream_out) = upstream.into_split();
     // Close both directions when either one ends.
     tokio::select! {
-        ended = copy(stream_in, onward_out, link.clone()) => ended,
-        ended = copy(onward_in, stream_out, link) => ended,
+        result = copy(stream_in, upstream_out, link.clone()) => result,
+        result = copy(upstream_in, stream_out, link) => result,
     }
 }
 

@@ -46,11 +46,11 @@ pub(crate) fn show(line: &str) {
 }
 
 /// Connects a client configured for large pages and batches.
-pub(crate) async fn connect(address: &Connector) -> Result<Client> {
+pub(crate) async fn connect(connector: &Connector) -> Result<Client> {
     // Bound each attempt, so that the client can fail over to another node.
-    let options = Options { attempt_timeout: Duration::from_secs(5), ..address.options() };
-    let connected = Client::connect([&address.addr], options).await;
-    connected.map_err(|error| address.connect_error(error))
+    let options = Options { attempt_timeout: Duration::from_secs(5), ..connector.options() };
+    let connected = Client::connect([&connector.addr], options).await;
+    connected.map_err(|error| connector.connect_error(error))
 }
 
 /// Counts a store's keys, excluding system keys.
@@ -76,16 +76,16 @@ pub(crate) struct BulkLoader {
 impl BulkLoader {
     /// Connects to a store, which must be empty unless `overwrite` allows otherwise.
     pub(crate) async fn begin(
-        address: &Connector,
+        connector: &Connector,
         overwrite: &OverwriteArgs,
         hint: &'static str,
     ) -> Result<Self> {
-        let client = connect(address).await?;
+        let client = connect(connector).await?;
         if !overwrite.replace && !overwrite.mirror {
-            let there = keys_of(&client).await?;
-            if there > 0 {
+            let existing = keys_of(&client).await?;
+            if existing > 0 {
                 bail!(
-                    "the store has {there} keys already\nhint: --replace overwrites keys of the same \
+                    "the store has {existing} keys already\nhint: --replace overwrites keys of the same \
                      name, and --mirror also deletes all others"
                 );
             }
@@ -98,14 +98,14 @@ impl BulkLoader {
     pub(crate) async fn add(&mut self, rows: Vec<AnyRow>) -> Result<u64> {
         if let Some(keys) = &mut self.source_keys {
             // Copy the key: a slice would keep its whole buffer, values included, in memory.
-            keys.extend(rows.iter().map(|any| Box::from(&any.row.key[..])));
+            keys.extend(rows.iter().map(|any_row| Box::from(&any_row.row.key[..])));
         }
         for batch in batches(rows) {
             // A continuation of a collection depends on the earlier parts, so wait for all batches
             // in flight.
             let is_later_part = |op: &Op| matches!(op, Op::SetAny(row) if row.is_later_part());
-            let most = if batch.iter().any(is_later_part) { 1 } else { BATCHES };
-            self.wait_for(most - 1).await?;
+            let max_in_flight = if batch.iter().any(is_later_part) { 1 } else { BATCHES };
+            self.wait_for(max_in_flight - 1).await?;
             self.in_flight.spawn(write(self.client.clone(), batch));
         }
         Ok(self.written)
@@ -119,12 +119,12 @@ impl BulkLoader {
         self.wait_for(0).await?;
         show("");
         let Some(source_keys) = self.source_keys.take() else { return Ok(self.written) };
-        let is_stale = |any: &AnyRow| {
-            let (database, _) = split_key(&any.row.key);
+        let is_stale = |row: &AnyRow| {
+            let (database, _) = split_key(&row.row.key);
             database != SYSTEM_DATABASE
                 && only_database.is_none_or(|only| only == u64::from(database))
-                && !any.is_later_part()
-                && !source_keys.contains(&any.row.key[..])
+                && !row.is_later_part()
+                && !source_keys.contains(&row.row.key[..])
         };
         let deleted = self.delete(is_stale).await.context(self.hint)?;
         println!("{deleted} keys that did not come from the source are deleted");
@@ -141,7 +141,7 @@ impl BulkLoader {
                 let page = view.node.read_view_of_any_kind(view.opened.view, after, PAGE_BYTES);
                 let (rows, last) = page.await.map_err(client_error)?;
                 let deletes = rows.into_iter().filter(&is_selected);
-                let deletes: Vec<_> = deletes.map(|any| Op::Delete { key: any.row.key }).collect();
+                let deletes: Vec<_> = deletes.map(|row| Op::Delete { key: row.row.key }).collect();
                 for batch in deletes.chunks(BATCH_KEYS) {
                     deleted += write(self.client.clone(), batch.to_vec()).await?;
                 }
@@ -156,22 +156,22 @@ impl BulkLoader {
         Ok(deleted)
     }
 
-    async fn wait_for(&mut self, most: usize) -> Result<()> {
-        while self.in_flight.len() > most
-            && let Some(done) = self.in_flight.join_next().await
+    async fn wait_for(&mut self, max_in_flight: usize) -> Result<()> {
+        while self.in_flight.len() > max_in_flight
+            && let Some(result) = self.in_flight.join_next().await
         {
-            self.written += done?.context(self.hint)?;
+            self.written += result?.context(self.hint)?;
         }
         Ok(())
     }
 }
 
 fn batches(rows: Vec<AnyRow>) -> Vec<Vec<Op>> {
-    let (mut all, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
     for AnyRow { row: Row { key, value, expires_at_ms }, kind } in rows {
         let length = key.len() + value.len();
         if !batch.is_empty() && (bytes + length > BATCH_BYTES || batch.len() == BATCH_KEYS) {
-            all.push(std::mem::take(&mut batch));
+            batches.push(std::mem::take(&mut batch));
             bytes = 0;
         }
         bytes += length;
@@ -182,21 +182,21 @@ fn batches(rows: Vec<AnyRow>) -> Vec<Vec<Op>> {
         });
     }
     if !batch.is_empty() {
-        all.push(batch);
+        batches.push(batch);
     }
-    all
+    batches
 }
 
 /// Writes a batch, retrying until it is acknowledged or times out. Returns its number of keys.
 async fn write(client: Client, batch: Vec<Op>) -> Result<u64> {
     let is_key = |op: &&Op| !matches!(op, Op::SetAny(row) if row.is_later_part());
     let keys = batch.iter().filter(is_key).count() as u64;
-    let begun = Instant::now();
+    let start = Instant::now();
     loop {
         match attempt(&client, batch.clone()).await {
             Ok(()) => return Ok(keys),
             Err(Error::MayRetry { .. } | Error::Unknown { .. })
-                if begun.elapsed() < RETRY_TIMEOUT =>
+                if start.elapsed() < RETRY_TIMEOUT =>
             {
                 tokio::time::sleep(RETRY_DELAY).await;
             }

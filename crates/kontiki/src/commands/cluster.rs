@@ -55,50 +55,52 @@ pub(crate) fn run(args: &ClusterArgs) -> Result<()> {
             let (number, address) = number_or_file(address);
             reshard::print_configuration(&connect(&address)?, epoch.or(number), *json)
         }
-        ClusterCommand::Join { group, nodes, how } => {
+        ClusterCommand::Join { group, nodes, options } => {
             let (group, nodes) = (*group, nodes.clone());
-            reshard::run(Change::Join(JoinGroup { group, nodes }), how)
+            reshard::run(Change::Join(JoinGroup { group, nodes }), options)
         }
-        ClusterCommand::Leave { group, how } => {
-            reshard::run(Change::Leave(LeaveGroup { group: *group }), how)
+        ClusterCommand::Leave { group, options } => {
+            reshard::run(Change::Leave(LeaveGroup { group: *group }), options)
         }
-        ClusterCommand::Move { slots, to, how } => {
+        ClusterCommand::Move { slots, to, options } => {
             let ranges = reshard::parse_ranges(slots)?;
-            reshard::run(Change::Move(MoveSlots { ranges, to: *to }), how)
+            reshard::run(Change::Move(MoveSlots { ranges, to: *to }), options)
         }
-        ClusterCommand::EnableSharding { yes, how } => {
-            if !confirm_sharding(*yes, how.json)? {
+        ClusterCommand::EnableSharding { yes, options } => {
+            if !confirm_sharding(*yes, options.json)? {
                 bail!("nothing was changed");
             }
-            reshard::run(Change::EnableSharding(EnableSharding {}), how)
+            reshard::run(Change::EnableSharding(EnableSharding {}), options)
         }
-        ClusterCommand::Rebalance { how } => reshard::run(Change::Rebalance(Rebalance {}), how),
-        ClusterCommand::AddNode { id, how } => {
-            reshard::run(Change::AddNode(AddNode { node: *id }), how)
+        ClusterCommand::Rebalance { options } => {
+            reshard::run(Change::Rebalance(Rebalance {}), options)
         }
-        ClusterCommand::Drain { id, how } => {
-            reshard::run(Change::Drain(DrainNode { node: *id }), how)
+        ClusterCommand::AddNode { id, options } => {
+            reshard::run(Change::AddNode(AddNode { node: *id }), options)
         }
-        ClusterCommand::RemoveNode { id, how } => reshard::remove_node(*id, how),
+        ClusterCommand::Drain { id, options } => {
+            reshard::run(Change::Drain(DrainNode { node: *id }), options)
+        }
+        ClusterCommand::RemoveNode { id, options } => reshard::remove_node(*id, options),
     }
 }
 
 /// Accepts the legacy `query --config NUMBER`, which predates `--config FILE`.
 fn number_or_file(address: &AddressArgs) -> (Option<u64>, AddressArgs) {
-    let given = address.config.as_ref().and_then(|given| given.to_str());
-    match given.and_then(|given| given.parse().ok()) {
+    let value = address.config.as_ref().and_then(|value| value.to_str());
+    match value.and_then(|value| value.parse().ok()) {
         Some(number) => (Some(number), AddressArgs { config: None, ..address.clone() }),
         None => (None, address.clone()),
     }
 }
 
 /// Warns that sharding is irreversible, and asks for confirmation on a terminal.
-fn confirm_sharding(is_said: bool, is_for_programs: bool) -> Result<bool> {
-    if is_said {
+fn confirm_sharding(confirmed: bool, is_json: bool) -> Result<bool> {
+    if confirmed {
         return Ok(true);
     }
     let is_terminal = std::io::stdin().is_terminal() && std::io::stderr().is_terminal();
-    if is_terminal || !is_for_programs {
+    if is_terminal || !is_json {
         eprintln!(
             "Sharding cannot be undone. Commands on keys of several groups, such as MSET, RENAME \
              and MULTI, are slower in a sharded store. To only add replicas, use `kontiki \
@@ -116,22 +118,26 @@ fn confirm_sharding(is_said: bool, is_for_programs: bool) -> Result<bool> {
 
 /// Waits until all live nodes know the node's current incarnation. Returns the cluster status and
 /// that incarnation.
-fn await_incarnation(node: u64, address: &Connector) -> Result<(ClusterStatus, u64)> {
+fn await_incarnation(node: u64, connector: &Connector) -> Result<(ClusterStatus, u64)> {
     let deadline = Instant::now() + INCARNATION_TIMEOUT;
     loop {
-        let status = address.cluster_status()?;
-        let ask = |info: &NodeStatus| address.at(&info.grpc).cluster_status();
+        let status = connector.cluster_status()?;
+        let fetch_status = |info: &NodeStatus| connector.at(&info.grpc).cluster_status();
         let incarnation_in = |status: &ClusterStatus| {
             let info = status.nodes.iter().find(|info| info.id == node && info.alive);
             info.map(|info| info.incarnation)
         };
-        let itself = status.nodes.iter().find(|info| info.id == node).and_then(|info| {
-            ask(info).ok().filter(|said| said.node == node).and_then(|said| incarnation_in(&said))
+        let own_incarnation = status.nodes.iter().find(|info| info.id == node).and_then(|info| {
+            fetch_status(info)
+                .ok()
+                .filter(|reported| reported.node == node)
+                .and_then(|reported| incarnation_in(&reported))
         });
         let others = status.nodes.iter().filter(|info| info.alive && info.id != node);
-        let mut said = others.map(|info| ask(info).ok().as_ref().and_then(incarnation_in));
-        if let Some(incarnation) = itself
-            && said.all(|said| said == Some(incarnation))
+        let mut reported =
+            others.map(|info| fetch_status(info).ok().as_ref().and_then(incarnation_in));
+        if let Some(incarnation) = own_incarnation
+            && reported.all(|reported| reported == Some(incarnation))
         {
             return Ok((status, incarnation));
         }
@@ -139,7 +145,7 @@ fn await_incarnation(node: u64, address: &Connector) -> Result<(ClusterStatus, u
             bail!(
                 "node {node} is down, or not yet known to all nodes\nhint: start it first, on an \
                  empty directory: kontiki node --id {node} --dir DIR --listen HOST:PORT --join {}",
-                address.addr
+                connector.addr
             );
         }
         std::thread::sleep(INCARNATION_POLL_INTERVAL);
@@ -153,20 +159,21 @@ fn readmit(node: u64, json: bool, address: &Connector) -> Result<()> {
     // A node only knows the groups that it has replicas of, so query all nodes.
     let mut groups: BTreeMap<u32, String> = BTreeMap::new();
     for peer in status.nodes.iter().filter(|peer| peer.alive && peer.id != node) {
-        let Ok(seen) = address.at(&peer.grpc).cluster_status() else { continue };
-        for group in seen.groups {
+        let Ok(peer_status) = address.at(&peer.grpc).cluster_status() else { continue };
+        for group in peer_status.groups {
             let mut voters = group.voters.iter().zip(&group.voter_incarnations);
             // A learner is left over from an interrupted readmit.
-            if voters.any(|(voter, of)| *voter == node && *of != incarnation)
-                || group.learners.contains(&node)
+            if voters.any(|(voter, voter_incarnation)| {
+                *voter == node && *voter_incarnation != incarnation
+            }) || group.learners.contains(&node)
             {
                 groups.insert(group.id, peer.grpc.clone());
             }
         }
     }
     for (group, addr) in &groups {
-        let there = address.at(addr).with_min_timeout(CHANGE_TIME_MIN);
-        let voters = admit(*group, (node, incarnation), &there)?;
+        let connector = address.at(addr).with_min_timeout(CHANGE_TIME_MIN);
+        let voters = admit(*group, (node, incarnation), &connector)?;
         if !json {
             println!("group {group}: node {node} is a voter again, of {voters:?}");
         }
@@ -185,10 +192,10 @@ fn readmit(node: u64, json: bool, address: &Connector) -> Result<()> {
 
 /// Adds a replica for this incarnation of the node, and returns the new voters. Retries, because
 /// the lost incarnation may have been the leader, in which case an election must happen first.
-fn admit(group: u32, (node, incarnation): (u64, u64), there: &Connector) -> Result<Vec<u64>> {
+fn admit(group: u32, (node, incarnation): (u64, u64), connector: &Connector) -> Result<Vec<u64>> {
     let deadline = Instant::now() + INCARNATION_TIMEOUT;
     loop {
-        let added = there
+        let added = connector
             .connect()
             .and_then(|client| client.add_replica(group, node).map_err(client_error));
         let error = match added {
@@ -196,18 +203,16 @@ fn admit(group: u32, (node, incarnation): (u64, u64), there: &Connector) -> Resu
             Err(error) => error,
         };
         // The change may have been committed despite the error.
-        let known = there.cluster_status().ok().and_then(|status| {
+        let group_status = connector.cluster_status().ok().and_then(|status| {
             let mut groups = status.groups.into_iter();
-            groups.find(|known| known.id == group)
+            groups.find(|group_status| group_status.id == group)
         });
-        if let Some(known) = known
-            && known
-                .voters
-                .iter()
-                .zip(&known.voter_incarnations)
-                .any(|(voter, of)| *voter == node && *of == incarnation)
+        if let Some(group_status) = group_status
+            && group_status.voters.iter().zip(&group_status.voter_incarnations).any(
+                |(voter, voter_incarnation)| *voter == node && *voter_incarnation == incarnation,
+            )
         {
-            return Ok(known.voters);
+            return Ok(group_status.voters);
         }
         if Instant::now() >= deadline {
             return Err(error);
@@ -218,7 +223,7 @@ fn admit(group: u32, (node, incarnation): (u64, u64), there: &Connector) -> Resu
 
 fn change(
     args: &ReplicaArgs,
-    act: fn(&Client, u32, u64) -> Result<Members, kontiki_client::Error>,
+    apply: fn(&Client, u32, u64) -> Result<Members, kontiki_client::Error>,
 ) -> Result<()> {
     let connector = args.address.connector()?;
     let call_timeout = args.address.call_timeout();
@@ -226,18 +231,18 @@ fn change(
     let (group, node) = (args.group, args.node);
     let (sender, changed) = channel();
     // If the group has no quorum, the thread is abandoned when the process exits.
-    std::thread::spawn(move || sender.send(act(&client, group, node)));
-    let mut heard = Instant::now();
+    std::thread::spawn(move || sender.send(apply(&client, group, node)));
+    let mut leader_seen_at = Instant::now();
     let members = loop {
         match changed.recv_timeout(LEADER_POLL_INTERVAL) {
             Ok(changed) => break changed.map_err(client_error)?,
-            Err(_) if has_leader(&connector, group) => heard = Instant::now(),
-            Err(_) if heard.elapsed() >= call_timeout => bail!(
+            Err(_) if has_leader(&connector, group) => leader_seen_at = Instant::now(),
+            Err(_) if leader_seen_at.elapsed() >= call_timeout => bail!(
                 "group {group} has no majority: it has had no leader for {:.0} s, so the change \
                  was not made, but may still take effect when quorum returns\nhint: start the \
                  nodes that are down. If a majority of their data directories is permanently \
                  lost, `kontiki recover-with-loss` recovers the data of the survivors",
-                heard.elapsed().as_secs_f64()
+                leader_seen_at.elapsed().as_secs_f64()
             ),
             Err(_) => {}
         }
@@ -255,16 +260,16 @@ fn change(
 fn has_leader(connector: &Connector, group: u32) -> bool {
     let Ok(status) = connector.cluster_status() else { return false };
     let leader = |status: &ClusterStatus| {
-        let known = status.groups.iter().find(|known| known.id == group);
-        known.map(|known| known.leader != 0)
+        let group_status = status.groups.iter().find(|group_status| group_status.id == group);
+        group_status.map(|group_status| group_status.leader != 0)
     };
     let others = status.nodes.iter().filter(|node| node.alive && node.id != status.node);
     let others = others.filter_map(|node| connector.at(&node.grpc).cluster_status().ok());
     leader(&status).or_else(|| others.filter_map(|status| leader(&status)).next()).unwrap_or(true)
 }
 
-fn print_status(address: &Connector, json: bool) -> Result<()> {
-    let status = address.cluster_status()?;
+fn print_status(connector: &Connector, json: bool) -> Result<()> {
+    let status = connector.cluster_status()?;
     let text = if json {
         format!("{}\n", serde_json::to_string_pretty(&as_json(&status))?)
     } else {
@@ -278,8 +283,8 @@ fn print_status(address: &Connector, json: bool) -> Result<()> {
 }
 
 /// Prints the status twice a second until Ctrl-C, redrawing in place on a terminal.
-fn watch_status(address: &Connector) -> Result<()> {
-    let client = address.operators()?;
+fn watch_status(connector: &Connector) -> Result<()> {
+    let client = connector.operators()?;
     let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
     loop {
         let text = match client.cluster_status() {
@@ -382,10 +387,10 @@ fn as_table(status: &ClusterStatus) -> String {
         );
         for replica in &group.replicas {
             let behind = group.last_index.saturating_sub(replica.matched);
-            let how = if replica.snapshot { "  gets a snapshot" } else { "" };
+            let note = if replica.snapshot { "  gets a snapshot" } else { "" };
             let _ = writeln!(
                 text,
-                "  node {}  matched {}  behind {behind}{how}",
+                "  node {}  matched {}  behind {behind}{note}",
                 replica.node, replica.matched
             );
         }

@@ -8,10 +8,10 @@ use crate::cli::{KeyArgs, KeyValueArgs};
 use crate::connect::{client_error, connect};
 
 pub(crate) fn get(args: &KeyArgs) -> Result<()> {
-    let found = connect(&args.address)?.get(&args.key).map_err(client_error)?;
-    let found = found.with_context(|| format!("the key {:?} does not exist", args.key))?;
+    let entry = connect(&args.address)?.get(&args.key).map_err(client_error)?;
+    let entry = entry.with_context(|| format!("the key {:?} does not exist", args.key))?;
     let mut out = std::io::stdout().lock();
-    out.write_all(&found.value)?;
+    out.write_all(&entry.value)?;
     out.write_all(b"\n")?;
     Ok(())
 }
@@ -31,14 +31,14 @@ pub(crate) fn append(args: &KeyValueArgs) -> Result<()> {
 }
 
 pub(crate) fn del(args: &KeyArgs) -> Result<()> {
-    let found = connect(&args.address)?.delete(&args.key).map_err(client_error)?;
-    println!("{}", u8::from(found));
+    let existed = connect(&args.address)?.delete(&args.key).map_err(client_error)?;
+    println!("{}", u8::from(existed));
     Ok(())
 }
 
-fn value(given: &str) -> Result<Vec<u8>> {
-    if given != "-" {
-        return Ok(given.as_bytes().to_vec());
+fn value(argument: &str) -> Result<Vec<u8>> {
+    if argument != "-" {
+        return Ok(argument.as_bytes().to_vec());
     }
     let mut bytes = Vec::new();
     std::io::stdin().read_to_end(&mut bytes).context("cannot read the value from stdin")?;

@@ -39,7 +39,7 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
         .enable_all()
         .build()
         .context("cannot start the I/O threads")?;
-    let done = runtime.block_on(async {
+    let result = runtime.block_on(async {
         let listen = |kind| signal(kind).map_err(StartError::Listener);
         let mut interrupt = listen(SignalKind::interrupt())?;
         let mut terminate = listen(SignalKind::terminate())?;
@@ -59,11 +59,11 @@ pub(crate) fn run(args: NodeArgs, log: &LogArgs) -> Result<()> {
         };
         kontiki_node::run(settings, listening, stop).await
     });
-    match done {
+    match result {
         Err(error @ (StartError::Damaged { .. } | StartError::Differs { .. })) => {
             restart_process(error)
         }
-        done => Ok(done?),
+        result => Ok(result?),
     }
 }
 
@@ -77,18 +77,20 @@ const RESTARTS_VARIABLE: &str = "_KONTIKI_STARTED_AGAIN";
 /// Startup discards and rebuilds a corrupt state, and does not open a diverged one, so a restart
 /// recovers from both.
 fn restart_process(error: StartError) -> Result<()> {
-    let times =
-        std::env::var(RESTARTS_VARIABLE).ok().and_then(|times| times.parse().ok()).unwrap_or(0);
-    if times >= RESTARTS_MAX {
+    let restarts = std::env::var(RESTARTS_VARIABLE)
+        .ok()
+        .and_then(|restarts| restarts.parse().ok())
+        .unwrap_or(0);
+    if restarts >= RESTARTS_MAX {
         return Err(error.into());
     }
     print_stderr(format_args!("error: {error}\nthe node is restarting itself"));
     let program = std::env::current_exe().context("cannot locate the kontiki executable")?;
-    let failed = std::process::Command::new(program)
+    let exec_error = std::process::Command::new(program)
         .args(std::env::args_os().skip(1))
-        .env(RESTARTS_VARIABLE, (times + 1).to_string())
+        .env(RESTARTS_VARIABLE, (restarts + 1).to_string())
         .exec();
-    bail!("{error}\nand the automatic restart failed: {failed}")
+    bail!("{error}\nand the automatic restart failed: {exec_error}")
 }
 
 fn settings(config: &Config) -> Result<Settings> {
@@ -191,10 +193,10 @@ fn addresses(config: &Config, settings: &mut Settings) -> Result<()> {
     };
     // The gRPC and HTTP ports default to fixed offsets from the client port.
     if let Some(first) = first {
-        let shifted = |by: u16| -> Result<SocketAddr> {
+        let shifted = |offset: u16| -> Result<SocketAddr> {
             let port = first.port();
             let port =
-                if port == 0 { 0 } else { port.checked_add(by).context("port too large")? };
+                if port == 0 { 0 } else { port.checked_add(offset).context("port too large")? };
             Ok(SocketAddr::new(first.ip(), port))
         };
         (settings.grpc, settings.http) = (shifted(100)?, shifted(200)?);
@@ -216,10 +218,10 @@ fn bytes(size: Size) -> usize {
 }
 
 fn resolve(address: &str) -> Result<SocketAddr> {
-    let mut found = address.to_socket_addrs().with_context(|| {
+    let mut addresses = address.to_socket_addrs().with_context(|| {
         format!("invalid listen address '{address}'\nhint: use HOST:PORT, such as 127.0.0.1:7001")
     })?;
-    found.next().with_context(|| format!("'{address}' does not resolve to an address"))
+    addresses.next().with_context(|| format!("'{address}' does not resolve to an address"))
 }
 
 #[cfg(test)]
@@ -230,16 +232,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_start_as_the_help_says() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let mut tried = 0;
-        for (line, cli) in examples(folder.path()) {
+    fn help_examples_are_accepted() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let mut checked = 0;
+        for (line, cli) in examples(dir.path()) {
             let Command::Node(args) = cli.command else { continue };
             let config = Config::load(args.config.as_deref(), [], &args.settings);
             let refusal = settings(&config.expect("settings")).expect("settings").refusal();
             assert_eq!(refusal, None, "{line}");
-            tried += 1;
+            checked += 1;
         }
-        assert!(tried >= 2);
+        assert!(checked >= 2);
     }
 }

@@ -69,11 +69,11 @@ impl Reloader {
             tls.peer_certificates = before.peer_certificates;
         }
         if let Some(tls) = &security.tls {
-            let is_useless = |fault: &&CertificateFault| {
+            let is_fatal = |fault: &&CertificateFault| {
                 !matches!(fault, CertificateFault::ExpiresSoon(_) | CertificateFault::OtherName(_))
             };
             let report = tls.examine(None, SystemTime::now())?;
-            if let Some(fault) = report.faults.iter().find(is_useless) {
+            if let Some(fault) = report.faults.iter().find(is_fatal) {
                 bail!("the certificate {fault}");
             }
         }
@@ -122,22 +122,22 @@ fn changes(before: &Security, now: &Security) -> Vec<&'static str> {
     let (old, new) = (before.tls.as_ref(), now.tls.as_ref());
     let identity = |tls: Option<&Tls>| tls.and_then(|tls| tls.identity.clone());
     let authority = |tls: Option<&Tls>| tls.and_then(|tls| tls.authority.clone());
-    let all = [
+    let credentials = [
         (before.password != now.password, "the client password"),
         (before.secret != now.secret, "the cluster secret"),
         (identity(old) != identity(new), "the certificate"),
         (authority(old) != authority(new), "the CA certificate"),
     ];
-    all.into_iter().filter(|(differs, _)| *differs).map(|(_, what)| what).collect()
+    credentials.into_iter().filter(|(differs, _)| *differs).map(|(_, name)| name).collect()
 }
 
 fn warn_of_former(security: &Security) {
-    let has_former =
+    let has_previous =
         |secret: &Option<Secret>| secret.as_ref().is_some_and(|s| s.former().is_some());
-    if has_former(&security.password) {
+    if has_previous(&security.password) {
         warn!("the old client password is still accepted, until requirepass-old-file is removed");
     }
-    if has_former(&security.secret) {
+    if has_previous(&security.secret) {
         warn!("the old cluster secret is still accepted, until cluster-secret-old-file is removed");
     }
 }

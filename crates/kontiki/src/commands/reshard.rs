@@ -46,51 +46,51 @@ pub(crate) fn parse_ranges(text: &str) -> Result<Vec<SlotRange>> {
 }
 
 /// Submits a change to the controller, and waits for it to complete unless `--no-wait` is set.
-pub(crate) fn run(change: Change, how: &ReshapeArgs) -> Result<()> {
-    let client = connect(&how.address)?;
+pub(crate) fn run(change: Change, options: &ReshapeArgs) -> Result<()> {
+    let client = connect(&options.address)?;
     let drained = match &change {
         Change::Drain(drain) => Some(drain.node),
         _ => None,
     };
-    let done = client.reshape(change).map_err(client_error)?;
-    let ids: BTreeSet<u64> = done.moves.iter().copied().collect();
-    let groups: BTreeSet<u32> = done.groups.iter().copied().collect();
-    let outcome = match how.no_wait {
+    let response = client.reshape(change).map_err(client_error)?;
+    let ids: BTreeSet<u64> = response.moves.iter().copied().collect();
+    let groups: BTreeSet<u32> = response.groups.iter().copied().collect();
+    let outcome = match options.no_wait {
         true => Outcome::default(),
         false => wait(&client, &Goal { ids: ids.clone(), groups: groups.clone(), drained })?,
     };
-    if how.json {
+    if options.json {
         let value = json!({
-            "epoch": done.epoch,
+            "epoch": response.epoch,
             "moves": ids,
             "groups": groups,
             "cancelled": outcome.cancelled.keys().collect::<Vec<_>>(),
         });
         println!("{value}");
     } else {
-        println!("{}", outcome_text(done.epoch, &ids, &groups, how.no_wait));
+        println!("{}", outcome_text(response.epoch, &ids, &groups, options.no_wait));
     }
     match outcome.cancelled.into_iter().next() {
         None => Ok(()),
-        Some((id, why)) => bail!(
-            "move {id} was cancelled ({why}); its slots stay with their source\nhint: `kontiki \
+        Some((id, reason)) => bail!(
+            "move {id} was cancelled ({reason}); its slots stay with their source\nhint: `kontiki \
              cluster slots` shows slot ownership; repeat the command to migrate the rest"
         ),
     }
 }
 
 /// Drains a node, then removes it from the cluster.
-pub(crate) fn remove_node(id: u64, how: &ReshapeArgs) -> Result<()> {
-    if how.no_wait {
+pub(crate) fn remove_node(id: u64, options: &ReshapeArgs) -> Result<()> {
+    if options.no_wait {
         bail!(
             "remove-node must wait until the node is drained\nhint: run `kontiki cluster drain \
              --no-wait` now, and remove-node later"
         );
     }
-    run(Change::Drain(DrainNode { node: id }), how)?;
-    let client = connect(&how.address)?;
+    run(Change::Drain(DrainNode { node: id }), options)?;
+    let client = connect(&options.address)?;
     client.reshape(Change::Forget(ForgetNode { node: id })).map_err(client_error)?;
-    if !how.json {
+    if !options.json {
         println!("node {id} is removed");
     }
     Ok(())
@@ -135,31 +135,34 @@ struct Outcome {
 fn wait(client: &Client, goal: &Goal) -> Result<Outcome> {
     let interrupts = interrupts()?;
     let is_terminal = stderr().is_terminal();
-    let (mut asked, mut silent, mut polls) = (false, 0, 0u32);
+    let (mut is_cancelling, mut failed_polls, mut polls) = (false, 0, 0u32);
     let mut pause = POLL_INTERVAL_MIN;
     let mut seen: BTreeMap<u64, SlotMove> = BTreeMap::new();
     let mut outcome = Outcome::default();
     loop {
         match client.slots(None) {
-            Ok(now) => {
-                silent = 0;
-                note(&now, goal, &mut seen, &mut outcome);
-                let open = open_moves(&now, goal);
-                let misplaced = misplaced(&now, goal);
+            Ok(current) => {
+                failed_polls = 0;
+                note(&current, goal, &mut seen, &mut outcome);
+                let open = open_moves(&current, goal);
+                let misplaced = misplaced(&current, goal);
                 if open == 0 && misplaced == 0 {
-                    break judge(&now, &seen, outcome);
+                    break judge(&current, &seen, outcome);
                 }
                 if is_terminal {
-                    let _ = write!(stderr(), "\r\x1b[K{}", line(goal, open, misplaced, asked));
+                    let _ =
+                        write!(stderr(), "\r\x1b[K{}", line(goal, open, misplaced, is_cancelling));
                 } else if polls % POLLS_PER_LINE == POLLS_PER_LINE - 1 {
-                    let _ = writeln!(stderr(), "{}", line(goal, open, misplaced, asked));
+                    let _ = writeln!(stderr(), "{}", line(goal, open, misplaced, is_cancelling));
                 }
                 polls += 1;
             }
             // The controller's leader may have changed or stopped. The migrations continue
             // regardless.
-            Err(Error::MayRetry { .. } | Error::Unknown { .. }) if silent < FAILED_POLLS_MAX => {
-                silent += 1;
+            Err(Error::MayRetry { .. } | Error::Unknown { .. })
+                if failed_polls < FAILED_POLLS_MAX =>
+            {
+                failed_polls += 1;
             }
             Err(error) => return Err(client_error(error)),
         }
@@ -167,8 +170,8 @@ fn wait(client: &Client, goal: &Goal) -> Result<Outcome> {
         // The first interrupt cancels the migrations. The second stops waiting.
         match interrupts.recv_timeout(pause) {
             Err(RecvTimeoutError::Timeout) => {}
-            Ok(()) if !asked && !goal.ids.is_empty() => {
-                asked = true;
+            Ok(()) if !is_cancelling && !goal.ids.is_empty() => {
+                is_cancelling = true;
                 let ids = goal.ids.iter().copied().collect();
                 client.reshape(Change::Cancel(CancelMoves { ids })).map_err(client_error)?;
             }
@@ -206,44 +209,46 @@ fn interrupts() -> Result<Receiver<()>> {
 }
 
 /// Records the latest state of the goal's migrations, and any cancellations.
-fn note(now: &Slots, goal: &Goal, seen: &mut BTreeMap<u64, SlotMove>, outcome: &mut Outcome) {
-    for found in now.moves.iter().filter(|found| goal.ids.contains(&found.part_of)) {
-        if found.phase() == MovePhase::Cancelled {
-            outcome.cancelled.insert(found.id, found.why.clone());
+fn note(current: &Slots, goal: &Goal, seen: &mut BTreeMap<u64, SlotMove>, outcome: &mut Outcome) {
+    for migration in current.moves.iter().filter(|migration| goal.ids.contains(&migration.part_of))
+    {
+        if migration.phase() == MovePhase::Cancelled {
+            outcome.cancelled.insert(migration.id, migration.why.clone());
         }
-        seen.insert(found.id, found.clone());
+        seen.insert(migration.id, migration.clone());
     }
 }
 
 /// Counts unfinished migrations. A split migration finishes when all its parts do.
-fn open_moves(now: &Slots, goal: &Goal) -> usize {
-    let parts = now.moves.iter().filter(|found| goal.ids.contains(&found.part_of));
-    parts.map(|found| found.part_of).collect::<BTreeSet<_>>().len()
+fn open_moves(current: &Slots, goal: &Goal) -> usize {
+    let parts = current.moves.iter().filter(|migration| goal.ids.contains(&migration.part_of));
+    parts.map(|migration| migration.part_of).collect::<BTreeSet<_>>().len()
 }
 
 /// Counts the goal's groups that have not reached their desired placement, and all groups,
 /// including the controller, with a replica on the drained node.
-fn misplaced(now: &Slots, goal: &Goal) -> usize {
+fn misplaced(current: &Slots, goal: &Goal) -> usize {
     let sorted = |nodes: &[u64]| nodes.iter().copied().collect::<BTreeSet<_>>();
-    let is_there = |nodes: &[u64]| goal.drained.is_some_and(|node| nodes.contains(&node));
+    let has_drained_node = |nodes: &[u64]| goal.drained.is_some_and(|node| nodes.contains(&node));
     let is_misplaced = |group: &&kontiki_client::SlotGroup| {
         let differs = sorted(&group.nodes) != sorted(&group.members);
-        is_there(&group.members) || goal.groups.contains(&group.id) && differs
+        has_drained_node(&group.members) || goal.groups.contains(&group.id) && differs
     };
-    let groups = now.groups.iter().filter(is_misplaced).count();
-    groups + usize::from(is_there(&now.controller_nodes))
+    let groups = current.groups.iter().filter(is_misplaced).count();
+    groups + usize::from(has_drained_node(&current.controller_nodes))
 }
 
 /// Resolves migrations that ended between two polls: one succeeded if the target now owns its
 /// slots.
-fn judge(now: &Slots, seen: &BTreeMap<u64, SlotMove>, mut outcome: Outcome) -> Result<Outcome> {
-    for (id, found) in seen {
+fn judge(current: &Slots, seen: &BTreeMap<u64, SlotMove>, mut outcome: Outcome) -> Result<Outcome> {
+    for (id, migration) in seen {
         let owner = |slot: u32| {
-            let range = now.ranges.iter().find(|range| (range.first..=range.last).contains(&slot));
+            let range =
+                current.ranges.iter().find(|range| (range.first..=range.last).contains(&slot));
             range.map_or(0, |range| range.group)
         };
-        let arrived = found.ranges.iter().all(|range| owner(range.first) == found.to);
-        if !arrived && found.phase() == MovePhase::Planned {
+        let arrived = migration.ranges.iter().all(|range| owner(range.first) == migration.to);
+        if !arrived && migration.phase() == MovePhase::Planned {
             outcome
                 .cancelled
                 .entry(*id)
@@ -256,16 +261,16 @@ fn judge(now: &Slots, seen: &BTreeMap<u64, SlotMove>, mut outcome: Outcome) -> R
     Ok(outcome)
 }
 
-fn line(goal: &Goal, open: usize, misplaced: usize, asked: bool) -> String {
+fn line(goal: &Goal, open: usize, misplaced: usize, is_cancelling: bool) -> String {
     let mut text = String::new();
     if !goal.ids.is_empty() {
         let _ = write!(text, "moves: {} of {} done", goal.ids.len() - open, goal.ids.len());
     }
     if misplaced > 0 {
-        let between = if text.is_empty() { "" } else { "; " };
-        let _ = write!(text, "{between}groups with replicas still moving: {misplaced}");
+        let separator = if text.is_empty() { "" } else { "; " };
+        let _ = write!(text, "{separator}groups with replicas still moving: {misplaced}");
     }
-    if asked {
+    if is_cancelling {
         text.push_str("; cancelling the rest");
     }
     text
@@ -337,17 +342,17 @@ fn phase_text(phase: MovePhase) -> &'static str {
 }
 
 fn moves_text(slots: &Slots, text: &mut String) {
-    for found in &slots.moves {
-        let ranges: Vec<_> = found.ranges.iter().map(range_text).collect();
+    for migration in &slots.moves {
+        let ranges: Vec<_> = migration.ranges.iter().map(range_text).collect();
         let _ = writeln!(
             text,
             "move {}  attempt {}  slots {}  group {} to {}  {}",
-            found.id,
-            found.attempt,
+            migration.id,
+            migration.attempt,
             ranges.join(","),
-            found.from,
-            found.to,
-            phase_text(found.phase())
+            migration.from,
+            migration.to,
+            phase_text(migration.phase())
         );
     }
 }
@@ -365,21 +370,21 @@ fn as_json(slots: &Slots) -> Value {
             "leaving": group.leaving,
         })
     });
-    let moves = slots.moves.iter().map(|found| {
+    let moves = slots.moves.iter().map(|migration| {
         json!({
-            "id": found.id,
-            "attempt": found.attempt,
-            "from": Some(found.from).filter(|from| *from != 0),
-            "to": found.to,
-            "ranges": found.ranges.iter().map(range).collect::<Vec<_>>(),
-            "phase": match found.phase() {
+            "id": migration.id,
+            "attempt": migration.attempt,
+            "from": Some(migration.from).filter(|from| *from != 0),
+            "to": migration.to,
+            "ranges": migration.ranges.iter().map(range).collect::<Vec<_>>(),
+            "phase": match migration.phase() {
                 MovePhase::Planned => "planned",
                 MovePhase::Committed => "committed",
                 MovePhase::Cancelled => "cancelled",
                 MovePhase::Unspecified => "unknown",
             },
-            "part_of": found.part_of,
-            "why": Some(&found.why).filter(|why| !why.is_empty()),
+            "part_of": migration.part_of,
+            "why": Some(&migration.why).filter(|why| !why.is_empty()),
         })
     });
     json!({

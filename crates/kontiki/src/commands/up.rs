@@ -53,10 +53,10 @@ enum Event {
 }
 
 pub(crate) fn run(args: &UpArgs, log: &LogArgs) -> Result<()> {
-    let shape = Shape::of(args)?;
-    check_ports(args.base_port, shape.nodes)?;
-    let mut nodes = plan(args, shape.nodes)?;
-    format_directories(args, &shape, &nodes)?;
+    let topology = Shape::of(args)?;
+    check_ports(args.base_port, topology.nodes)?;
+    let mut nodes = plan(args, topology.nodes)?;
+    format_directories(args, &topology, &nodes)?;
     let (events, inbox) = mpsc::channel();
     watch_signals(events.clone())?;
     let mut children = Children(Vec::new());
@@ -127,7 +127,7 @@ fn plan(args: &UpArgs, nodes: u64) -> Result<Vec<LocalNode>> {
 
 /// Formats the data directories of a new cluster. An existing cluster is left untouched: a node
 /// that lost its directory may have voted, so it is not reformatted (rule "who may vote").
-fn format_directories(args: &UpArgs, shape: &Shape, nodes: &[LocalNode]) -> Result<()> {
+fn format_directories(args: &UpArgs, topology: &Shape, nodes: &[LocalNode]) -> Result<()> {
     fs::create_dir_all(&args.dir)
         .with_context(|| format!("cannot use the directory {}", args.dir.display()))?;
     let formatted: Vec<bool> = nodes
@@ -135,9 +135,9 @@ fn format_directories(args: &UpArgs, shape: &Shape, nodes: &[LocalNode]) -> Resu
         .map(|node| kontiki_node::is_formatted(&node.dir).map_err(anyhow::Error::from))
         .collect::<Result<_>>()?;
     if formatted.iter().all(|formatted| !formatted) {
-        let founders: Vec<_> =
+        let initial_members: Vec<_> =
             nodes.iter().map(|node| (NodeId(node.id), node.dir.as_path())).collect();
-        kontiki_node::format_cluster(&founders, shape.replicas, shape.groups)?;
+        kontiki_node::format_cluster(&initial_members, topology.replicas, topology.groups)?;
     } else if let Some(empty) = nodes.iter().zip(&formatted).find(|(_, formatted)| !**formatted) {
         let other = nodes.iter().find(|node| node.id != empty.0.id);
         warn_of_empty(args, empty.0, other.map_or(0, |node| node.grpc));
@@ -162,7 +162,7 @@ fn warn_of_empty(args: &UpArgs, node: &LocalNode, grpc: u16) {
 /// Spawns a node's process, and a thread that reports when it listens and when it exits.
 fn start(
     node: &LocalNode,
-    all: &[LocalNode],
+    nodes: &[LocalNode],
     args: &UpArgs,
     log: &LogArgs,
     events: &mpsc::Sender<Event>,
@@ -178,14 +178,14 @@ fn start(
         .args(["--listen-grpc", &format!("127.0.0.1:{}", node.grpc)])
         .args(["--listen-http", &format!("127.0.0.1:{}", node.http)])
         .args(["--parent", &std::process::id().to_string()]);
-    for peer in all.iter().filter(|peer| peer.id != node.id) {
+    for peer in nodes.iter().filter(|peer| peer.id != node.id) {
         command.args(["--peer", &format!("{}=127.0.0.1:{}", peer.id, peer.grpc)]);
     }
     // Pass the default memory share only if neither a file nor the environment can set it, since a
     // flag would override both.
-    let is_said = args.config.is_some() || std::env::var_os("KONTIKI_MEMORY").is_some();
-    let share = || memory::share(memory::NODE_BYTES, all.len() as u64);
-    if let Some(memory) = args.memory.or_else(|| (!is_said).then(share)) {
+    let is_configured = args.config.is_some() || std::env::var_os("KONTIKI_MEMORY").is_some();
+    let share = || memory::share(memory::NODE_BYTES, nodes.len() as u64);
+    if let Some(memory) = args.memory.or_else(|| (!is_configured).then(share)) {
         command.args(["--memory", &memory.to_string()]);
     }
     if let Some(log_keep) = args.log_keep {
@@ -270,17 +270,17 @@ fn await_ready(nodes: &[LocalNode], inbox: &mpsc::Receiver<Event>) -> Result<Opt
     let deadline = Instant::now() + READY_TIMEOUT;
     let mut nodes: Vec<&LocalNode> = nodes.iter().collect();
     let mut listening = 0;
-    let mut ended: Vec<(u64, String)> = Vec::new();
-    while listening + ended.len() < nodes.len() {
+    let mut exited: Vec<(u64, String)> = Vec::new();
+    while listening + exited.len() < nodes.len() {
         match inbox.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(Event::Listening) => listening += 1,
-            Ok(Event::Ended(id, why)) => {
-                ended.push((id, why));
+            Ok(Event::Ended(id, reason)) => {
+                exited.push((id, reason));
                 // The cluster cannot serve without a majority.
-                if ended.len() * 2 >= nodes.len() {
-                    let why: Vec<_> =
-                        ended.iter().map(|(id, why)| format!("node {id}: {why}")).collect();
-                    bail!("too few nodes could start\n{}", why.join("\n"));
+                if exited.len() * 2 >= nodes.len() {
+                    let reason: Vec<_> =
+                        exited.iter().map(|(id, reason)| format!("node {id}: {reason}")).collect();
+                    bail!("too few nodes could start\n{}", reason.join("\n"));
                 }
             }
             Ok(Event::Stop) => return Ok(None),
@@ -289,7 +289,7 @@ fn await_ready(nodes: &[LocalNode], inbox: &mpsc::Receiver<Event>) -> Result<Opt
             Err(_) => bail!("the nodes did not listen within {READY_TIMEOUT:?}"),
         }
     }
-    nodes.retain(|node| ended.iter().all(|(id, _)| *id != node.id));
+    nodes.retain(|node| exited.iter().all(|(id, _)| *id != node.id));
     let mut first_served = None;
     loop {
         if let Ok(Event::Stop) = inbox.try_recv() {
@@ -315,9 +315,9 @@ fn probe_ready(port: u16) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect_timeout(&address, PROBE_TIMEOUT)?;
     stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
     stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n")?;
-    let mut said = Vec::new();
-    stream.take(PROBE_BYTES_MAX).read_to_end(&mut said)?;
-    let status = said.splitn(3, |&byte| byte == b' ').nth(1);
+    let mut response = Vec::new();
+    stream.take(PROBE_BYTES_MAX).read_to_end(&mut response)?;
+    let status = response.splitn(3, |&byte| byte == b' ').nth(1);
     Ok(status == Some(b"200"))
 }
 

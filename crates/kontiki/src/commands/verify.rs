@@ -68,8 +68,8 @@ fn as_text(report: &Report) -> String {
         );
     }
     let _ = writeln!(text, "snapshots: {}", report.snapshots);
-    for (group, found) in &report.groups {
-        let _ = writeln!(text, "{}", group_line(*group, found));
+    for (group, group_report) in &report.groups {
+        let _ = writeln!(text, "{}", group_line(*group, group_report));
     }
     for finding in &report.findings {
         let _ = writeln!(text, "damaged: {}", finding_line(finding));
@@ -83,16 +83,19 @@ fn as_text(report: &Report) -> String {
     text
 }
 
-fn group_line(group: GroupId, found: &GroupReport) -> String {
-    let log = match found.base {
-        Some(base) => format!("log after {base} to {}", found.last),
+fn group_line(group: GroupId, group_report: &GroupReport) -> String {
+    let log = match group_report.base {
+        Some(base) => format!("log after {base} to {}", group_report.last),
         None => "no log".to_owned(),
     };
-    let state = match found.applied {
+    let state = match group_report.applied {
         Some(applied) => format!("state to {applied}"),
         None => "no state on disk".to_owned(),
     };
-    format!("group {group}: {log}, {state}, {} tables of {} bytes", found.tables, found.table_bytes)
+    format!(
+        "group {group}: {log}, {state}, {} tables of {} bytes",
+        group_report.tables, group_report.table_bytes
+    )
 }
 
 fn finding_line(finding: &Finding) -> String {
@@ -112,14 +115,14 @@ fn finding_line(finding: &Finding) -> String {
 }
 
 fn as_json(dir: &Path, report: &Report) -> Value {
-    let groups = report.groups.iter().map(|(group, found)| {
+    let groups = report.groups.iter().map(|(group, group_report)| {
         json!({
             "group": group.0,
-            "base": found.base.map(|base| base.index.0),
-            "last": found.base.map(|_| found.last.index.0),
-            "applied": found.applied.map(|applied| applied.index.0),
-            "tables": found.tables,
-            "table_bytes": found.table_bytes,
+            "base": group_report.base.map(|base| base.index.0),
+            "last": group_report.base.map(|_| group_report.last.index.0),
+            "applied": group_report.applied.map(|applied| applied.index.0),
+            "tables": group_report.tables,
+            "table_bytes": group_report.table_bytes,
         })
     });
     let as_json = |finding: &Finding| {

@@ -24,8 +24,8 @@ impl ConfigArgs {
     pub(super) fn apply(&self, config: &mut Config) -> Result<(), ConfigError> {
         for (field, texts) in &self.0 {
             let Some(key) = keys().find(|key| key.field == *field) else { continue };
-            let place = format!("--{}", key.name);
-            config.set(key, &value_of(key, texts), &place)?;
+            let location = format!("--{}", key.name);
+            config.set(key, &value_of(key, texts), &location)?;
         }
         Ok(())
     }
@@ -79,11 +79,11 @@ fn argument(key: &'static Key, section: &'static str) -> Arg {
 
 impl FromArgMatches for ConfigArgs {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
-        let given = keys().filter(|key| !GLOBAL_FLAGS.contains(&key.field)).filter_map(|key| {
+        let flags = keys().filter(|key| !GLOBAL_FLAGS.contains(&key.field)).filter_map(|key| {
             let texts = matches.get_many::<String>(key.field)?;
             Some((key.field, texts.cloned().collect()))
         });
-        Ok(Self(given.collect()))
+        Ok(Self(flags.collect()))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), Error> {

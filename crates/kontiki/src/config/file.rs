@@ -10,24 +10,24 @@ use crate::compat::RENAMED_SETTINGS;
 
 /// Applies a file's settings to `config`. Errors are prefixed with `name` and the line number.
 pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), ConfigError> {
-    let place = |offset: usize| format!("{name}:{}", line_of(text, offset));
+    let location = |offset: usize| format!("{name}:{}", line_of(text, offset));
     let table = DeTable::parse(text).map_err(|error| {
         let offset = error.span().map_or(0, |span| span.start);
-        ConfigError::new(place(offset), error.message().to_owned())
+        ConfigError::new(location(offset), error.message().to_owned())
     })?;
     let mut entries: Vec<_> = table.get_ref().iter().collect();
     // Sort by position, so that the first error in the file is the one reported.
     entries.sort_by_key(|(key, _)| key.span().start);
-    for (written, value) in entries {
-        let place = place(written.span().start);
-        let written = written.get_ref().as_ref();
-        let renamed = RENAMED_SETTINGS.iter().find(|(old, _)| *old == written);
-        let current = renamed.map_or(written, |(_, new)| new);
+    for (key_name, value) in entries {
+        let location = location(key_name.span().start);
+        let key_name = key_name.get_ref().as_ref();
+        let renamed = RENAMED_SETTINGS.iter().find(|(old, _)| *old == key_name);
+        let current = renamed.map_or(key_name, |(_, new)| new);
         let Some(key) = keys().find(|key| key.name == current) else {
-            return Err(unknown(place, written, value.get_ref()));
+            return Err(unknown(location, key_name, value.get_ref()));
         };
         (key.set)(config, &value_of(value))
-            .map_err(|problem| ConfigError::new(place, format!("{written}: {problem}")))?;
+            .map_err(|problem| ConfigError::new(location, format!("{key_name}: {problem}")))?;
     }
     Ok(())
 }
@@ -35,7 +35,7 @@ pub(super) fn apply(config: &mut Config, name: &str, text: &str) -> Result<(), C
 fn value_of(value: &Spanned<DeValue<'_>>) -> Value {
     match value.get_ref() {
         DeValue::String(text) => Value::Text(text.clone().into_owned()),
-        DeValue::Boolean(truth) => Value::Boolean(*truth),
+        DeValue::Boolean(boolean) => Value::Boolean(*boolean),
         DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
             .map_or(Value::Other("number beyond 64 bits"), Value::Integer),
         DeValue::Array(values) => Value::List(values.iter().map(value_of).collect()),
@@ -43,9 +43,9 @@ fn value_of(value: &Spanned<DeValue<'_>>) -> Value {
     }
 }
 
-fn unknown(place: String, written: &str, value: &DeValue<'_>) -> ConfigError {
-    let error = ConfigError::new(place, format!("unknown key `{written}`"));
-    match suggestion(written) {
+fn unknown(location: String, key_name: &str, value: &DeValue<'_>) -> ConfigError {
+    let error = ConfigError::new(location, format!("unknown key `{key_name}`"));
+    match suggestion(key_name) {
         Some(key) => error.hint(format!("did you mean `{key}`?")),
         None if value.is_table() => error.hint("there are no sections: all keys are top-level"),
         None => error.hint("`kontiki config --defaults` prints all keys"),
@@ -53,11 +53,11 @@ fn unknown(place: String, written: &str, value: &DeValue<'_>) -> ConfigError {
 }
 
 /// Returns the known key closest to a misspelled one.
-fn suggestion(written: &str) -> Option<&'static str> {
-    let written = written.replace('_', "-").to_ascii_lowercase();
-    let allowed = (written.chars().count() / 3).max(1);
+fn suggestion(key_name: &str) -> Option<&'static str> {
+    let key_name = key_name.replace('_', "-").to_ascii_lowercase();
+    let allowed = (key_name.chars().count() / 3).max(1);
     keys()
-        .map(|key| (distance(&written, key.name), key.name))
+        .map(|key| (distance(&key_name, key.name), key.name))
         .filter(|(distance, _)| *distance <= allowed)
         .min()
         .map(|(_, name)| name)
@@ -66,23 +66,23 @@ fn suggestion(written: &str) -> Option<&'static str> {
 /// Returns the edit distance: insertions, deletions, substitutions and adjacent transpositions.
 fn distance(from: &str, to: &str) -> usize {
     let (from, to): (Vec<_>, Vec<_>) = (from.chars().collect(), to.chars().collect());
-    let mut before: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=to.len()).collect();
+    let mut second_previous_row: Vec<usize> = Vec::new();
+    let mut previous_row: Vec<usize> = (0..=to.len()).collect();
     for (row, letter) in from.iter().enumerate() {
-        let mut this = vec![row + 1];
+        let mut current_row = vec![row + 1];
         for (column, other) in to.iter().enumerate() {
-            let replaced = last[column] + usize::from(letter != other);
-            let mut least = replaced.min(last[column + 1] + 1).min(this[column] + 1);
+            let replaced = previous_row[column] + usize::from(letter != other);
+            let mut best = replaced.min(previous_row[column + 1] + 1).min(current_row[column] + 1);
             let swapped =
                 row > 0 && column > 0 && *letter == to[column - 1] && from[row - 1] == *other;
             if swapped {
-                least = least.min(before[column - 1] + 1);
+                best = best.min(second_previous_row[column - 1] + 1);
             }
-            this.push(least);
+            current_row.push(best);
         }
-        before = std::mem::replace(&mut last, this);
+        second_previous_row = std::mem::replace(&mut previous_row, current_row);
     }
-    last[to.len()]
+    previous_row[to.len()]
 }
 
 /// Returns the 1-based line number of the byte at `offset`.

@@ -98,7 +98,7 @@ macro_rules! sections {
                     config.$field = Setting::read(value)?;
                     Ok(())
                 },
-                show: |config| Setting::shown(&config.$field),
+                show: |config| Setting::to_toml(&config.$field),
             }),+],
         }),+];
     };

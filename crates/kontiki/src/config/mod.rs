@@ -40,8 +40,8 @@ pub(crate) struct ConfigError {
 }
 
 impl ConfigError {
-    fn new(place: impl Into<String>, problem: impl Into<String>) -> Self {
-        Self { place: place.into(), problem: problem.into(), hint: None }
+    fn new(location: impl Into<String>, problem: impl Into<String>) -> Self {
+        Self { place: location.into(), problem: problem.into(), hint: None }
     }
 
     fn hint(self, hint: impl Into<String>) -> Self {
@@ -74,10 +74,10 @@ impl Config {
         let memory = Size(memory::share(memory::NODE_BYTES, 1));
         let mut config = Self { memory, ..Self::default() };
         if let Some(path) = file {
-            let place = path.display().to_string();
+            let location = path.display().to_string();
             let text = std::fs::read_to_string(path)
-                .map_err(|error| ConfigError::new(&place, format!("cannot be read: {error}")))?;
-            file::apply(&mut config, &place, &text)?;
+                .map_err(|error| ConfigError::new(&location, format!("cannot be read: {error}")))?;
+            file::apply(&mut config, &location, &text)?;
         }
         config.apply_environment(environment)?;
         flags.apply(&mut config)?;
@@ -102,8 +102,8 @@ impl Config {
         Ok(())
     }
 
-    fn set(&mut self, key: &Key, value: &Value, place: &str) -> Result<(), ConfigError> {
-        (key.set)(self, value).map_err(|problem| ConfigError::new(place, problem))
+    fn set(&mut self, key: &Key, value: &Value, location: &str) -> Result<(), ConfigError> {
+        (key.set)(self, value).map_err(|problem| ConfigError::new(location, problem))
     }
 
     /// Returns the client password, from the setting or its file. It includes the previous password
@@ -130,9 +130,9 @@ impl Config {
 
     /// Returns the names of the settings that differ, excluding those that SIGHUP reloads.
     pub(crate) fn differences(&self, other: &Self) -> Vec<&'static str> {
-        let is_read_again = |key: &&Key| RELOADABLE.contains(&key.field);
+        let is_reloadable = |key: &&Key| RELOADABLE.contains(&key.field);
         let differs = |key: &&Key| (key.show)(self) != (key.show)(other);
-        keys().filter(|key| !is_read_again(key)).filter(differs).map(|key| key.name).collect()
+        keys().filter(|key| !is_reloadable(key)).filter(differs).map(|key| key.name).collect()
     }
 
     /// Validates the constraints between settings.
@@ -140,56 +140,56 @@ impl Config {
     /// # Errors
     /// The first violated constraint.
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
-        let refuse = |key: &str, problem: &str| Err(ConfigError::new(key, problem));
+        let reject = |key: &str, problem: &str| Err(ConfigError::new(key, problem));
         if self.heartbeat.saturating_mul(3) > self.election_timeout {
-            return refuse("heartbeat", "must be at most a third of election-timeout");
+            return reject("heartbeat", "must be at most a third of election-timeout");
         }
         if self.requirepass.is_some() && self.requirepass_file.is_some() {
-            return refuse("requirepass", "cannot be combined with requirepass-file");
+            return reject("requirepass", "cannot be combined with requirepass-file");
         }
         if self.cluster_secret.is_some() && self.cluster_secret_file.is_some() {
-            return refuse("cluster-secret", "cannot be combined with cluster-secret-file");
+            return reject("cluster-secret", "cannot be combined with cluster-secret-file");
         }
         if self.tls_certificate.is_some() != self.tls_key.is_some() {
-            return refuse("tls-certificate", "needs tls-key, and vice versa");
+            return reject("tls-certificate", "needs tls-key, and vice versa");
         }
         if self.tls_certificate.is_some() && self.tls_authority.is_none() {
-            return refuse(
+            return reject(
                 "tls-certificate",
                 "needs tls-authority, the CA that verifies other nodes",
             );
         }
         if self.tls_peer_certificates && self.tls_certificate.is_none() {
-            return refuse("tls-peer-certificates", "needs tls-certificate");
+            return reject("tls-peer-certificates", "needs tls-certificate");
         }
         if self.tls_listen.is_some() && self.tls_certificate.is_none() {
-            return refuse("tls-listen", "needs tls-certificate");
+            return reject("tls-listen", "needs tls-certificate");
         }
         if self.listen.as_deref() == Some(OFF) && self.tls_listen.is_none() {
-            return refuse("listen", "is off, so tls-listen must be set");
+            return reject("listen", "is off, so tls-listen must be set");
         }
         if self.listen_cluster.is_some() && self.listen.as_deref() == Some(OFF) {
-            return refuse(
+            return reject(
                 "listen-cluster",
                 "is plain text, but listen is off: use tls-listen-cluster",
             );
         }
         if self.tls_listen_cluster.is_some() && self.tls_listen.is_none() {
-            return refuse("tls-listen-cluster", "needs tls-listen");
+            return reject("tls-listen-cluster", "needs tls-listen");
         }
         if self.redis_mode == RedisMode::Standalone && self.redirect == Redirect::Always {
-            return refuse("redirect", "cannot be \"always\" with redis-mode = \"standalone\"");
+            return reject("redirect", "cannot be \"always\" with redis-mode = \"standalone\"");
         }
         if self.bootstrap && self.join.is_some() {
-            return refuse("bootstrap", "cannot be combined with join");
+            return reject("bootstrap", "cannot be combined with join");
         }
         if self.segment_bytes < self.entry_bytes_max {
-            return refuse("segment-bytes", "must be at least entry-bytes-max");
+            return reject("segment-bytes", "must be at least entry-bytes-max");
         }
         let mut ids: Vec<_> = self.peer.iter().map(|peer| peer.id).collect();
         ids.sort_unstable();
-        if let Some(twice) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
-            return refuse("peer", &format!("node {} is given twice", twice[0]));
+        if let Some(duplicate) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
+            return reject("peer", &format!("node {} is given twice", duplicate[0]));
         }
         Ok(())
     }
@@ -218,15 +218,15 @@ fn with_former(
     key: &str,
     file: Option<&PathBuf>,
 ) -> Result<Option<Secret>, ConfigError> {
-    let (Some(now), Some(path)) = (&secret, file) else { return Ok(secret) };
-    let place = format!("{key} {}", path.display());
+    let (Some(current), Some(path)) = (&secret, file) else { return Ok(secret) };
+    let location = format!("{key} {}", path.display());
     match std::fs::read_to_string(path) {
         Ok(content) => match content.lines().next() {
-            Some(line) if !line.is_empty() => Ok(Some(now.clone().or_former(line.as_bytes()))),
-            _ => Err(ConfigError::new(place, "the first line is empty")),
+            Some(line) if !line.is_empty() => Ok(Some(current.clone().or_former(line.as_bytes()))),
+            _ => Err(ConfigError::new(location, "the first line is empty")),
         },
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(secret),
-        Err(error) => Err(ConfigError::new(place, format!("cannot be read: {error}"))),
+        Err(error) => Err(ConfigError::new(location, format!("cannot be read: {error}"))),
     }
 }
 
@@ -237,12 +237,12 @@ fn secret(
     file: Option<&PathBuf>,
 ) -> Result<Option<Secret>, ConfigError> {
     let Some(path) = file else { return Ok(text.map(|text| Secret::new(text.as_bytes()))) };
-    let place = format!("{key} {}", path.display());
+    let location = format!("{key} {}", path.display());
     let content = std::fs::read_to_string(path)
-        .map_err(|error| ConfigError::new(&place, format!("cannot be read: {error}")))?;
+        .map_err(|error| ConfigError::new(&location, format!("cannot be read: {error}")))?;
     match content.lines().next() {
         Some(line) if !line.is_empty() => Ok(Some(Secret::new(line.as_bytes()))),
-        _ => Err(ConfigError::new(place, "the first line is empty")),
+        _ => Err(ConfigError::new(location, "the first line is empty")),
     }
 }
 

@@ -15,7 +15,7 @@ fn from_file(text: &str) -> Result<Config, String> {
 }
 
 fn refused(text: &str) -> String {
-    from_file(text).expect_err("refused")
+    from_file(text).expect_err("rejected")
 }
 
 fn flags(arguments: &[&str]) -> ConfigArgs {
@@ -25,7 +25,7 @@ fn flags(arguments: &[&str]) -> ConfigArgs {
 }
 
 #[test]
-fn a_file_sets_every_kind_of_key() {
+fn file_sets_every_value_type() {
     let config = from_file(
         r#"
         id = 2
@@ -38,7 +38,7 @@ fn a_file_sets_every_kind_of_key() {
         log-format = "json"
         "#,
     )
-    .expect("fine");
+    .expect("valid config");
     assert_eq!(config.id, Some(2));
     assert_eq!(config.dir.as_deref(), Some(Path::new("/data")));
     assert_eq!(config.peer[1], Peer { id: 3, address: "[::1]:7103".to_owned() });
@@ -50,7 +50,7 @@ fn a_file_sets_every_kind_of_key() {
 }
 
 #[test]
-fn an_unknown_key_is_named_with_its_line_and_a_suggestion() {
+fn unknown_key_reports_line_and_suggestion() {
     assert_eq!(
         refused("id = 1\n\nelectoin-timeout = \"1s\"\n"),
         "kontiki.toml:3: unknown key `electoin-timeout`\nhint: did you mean `election-timeout`?"
@@ -71,7 +71,7 @@ fn an_unknown_key_is_named_with_its_line_and_a_suggestion() {
 }
 
 #[test]
-fn a_wrong_value_is_named_with_its_line() {
+fn invalid_value_reports_line() {
     for (text, problem) in [
         ("id = 0", "kontiki.toml:1: id: expected a number from 1 to 18446744073709551615, not 0"),
         (
@@ -102,7 +102,7 @@ fn a_wrong_value_is_named_with_its_line() {
 }
 
 #[test]
-fn settings_must_go_together() {
+fn rejects_conflicting_settings() {
     for (text, key) in [
         ("heartbeat = \"60ms\"", "heartbeat"),
         ("tls-key = \"k\"", "tls-certificate"),
@@ -117,43 +117,44 @@ fn settings_must_go_together() {
 }
 
 #[test]
-fn flags_win_over_environment_over_file() {
+fn flags_override_environment_and_file() {
     let file = tempfile("memory = \"1MiB\"\nlog-keep = \"1MiB\"\nheartbeat = \"1ms\"\n");
     let environment = [("KONTIKI_MEMORY", "2MiB"), ("KONTIKI_LOG_KEEP", "2MiB"), ("HOME", "/")];
     let environment = environment.map(|(name, text)| (name.to_owned(), text.to_owned()));
     let config = Config::load(Some(&file), environment, &flags(&["--memory", "3MiB"]));
-    fs::remove_file(&file).expect("there");
-    let config = config.expect("fine");
+    fs::remove_file(&file).expect("exists");
+    let config = config.expect("valid config");
     assert_eq!((config.memory, config.log_keep), (Size(3 << 20), Size(2 << 20)));
     assert_eq!(config.heartbeat, Duration::from_millis(1));
 }
 
 #[test]
-fn flags_are_repeated_switched_and_refused() {
+fn parses_repeated_boolean_and_invalid_flags() {
     let none: [(String, String); 0] = [];
     let load = |arguments: &[&str]| Config::load(None, none.clone(), &flags(arguments));
-    let config = load(&["--peer", "1=a:1", "--peer=2=b:2,3=c:3", "--bootstrap"]).expect("fine");
+    let config =
+        load(&["--peer", "1=a:1", "--peer=2=b:2,3=c:3", "--bootstrap"]).expect("valid config");
     assert_eq!(config.peer.iter().map(|peer| peer.id).collect::<Vec<_>>(), [1, 2, 3]);
     assert!(config.bootstrap);
-    assert!(!load(&["--insecure", "--insecure=false"]).expect("fine").insecure);
+    assert!(!load(&["--insecure", "--insecure=false"]).expect("valid config").insecure);
     assert_eq!(load(&["--id", "1", "--id", "2"]).expect("the last one").id, Some(2));
-    let error = load(&["--request-timeout", "5"]).expect_err("refused").to_string();
+    let error = load(&["--request-timeout", "5"]).expect_err("rejected").to_string();
     assert!(error.starts_with("--request-timeout: expected a time"), "{error}");
     let environment = [("KONTIKI_ID".to_owned(), "one".to_owned())];
-    let error = Config::load(None, environment, &ConfigArgs::default()).expect_err("refused");
+    let error = Config::load(None, environment, &ConfigArgs::default()).expect_err("rejected");
     assert!(error.to_string().starts_with("KONTIKI_ID: expected a number"), "{error}");
     let derived = ConfigArgs::default().with("id", "7");
-    assert_eq!(Config::load(None, none, &derived).expect("fine").id, Some(7));
+    assert_eq!(Config::load(None, none, &derived).expect("valid config").id, Some(7));
 }
 
 #[test]
-fn secrets_may_be_in_files() {
+fn reads_secrets_from_files() {
     let path = tempfile("swordfish\nsecond line\n");
     let config = Config { requirepass_file: Some(path.clone()), ..Config::default() };
     assert_eq!(config.password(), Ok(Some(Secret::new("swordfish"))));
     fs::write(&path, "\n").expect("writable");
     assert!(config.password().is_err(), "an empty password protects nothing");
-    fs::remove_file(&path).expect("there");
+    fs::remove_file(&path).expect("exists");
     assert!(config.password().is_err());
     assert_eq!(Config::default().password(), Ok(None));
     let config = Config { cluster_secret: Some("s".to_owned()), ..Config::default() };
@@ -161,7 +162,7 @@ fn secrets_may_be_in_files() {
 }
 
 #[test]
-fn a_former_secret_is_good_while_its_file_is_there() {
+fn old_secret_is_accepted_while_its_file_exists() {
     let path = tempfile("former\n");
     let config = Config {
         cluster_secret: Some("s".to_owned()),
@@ -171,18 +172,18 @@ fn a_former_secret_is_good_while_its_file_is_there() {
     assert_eq!(config.shared_secret(), Ok(Some(Secret::new("s").or_former("former"))));
     fs::write(&path, "\n").expect("writable");
     assert!(config.shared_secret().is_err(), "an empty secret protects nothing");
-    fs::remove_file(&path).expect("there");
+    fs::remove_file(&path).expect("exists");
     assert_eq!(config.shared_secret(), Ok(Some(Secret::new("s"))));
 }
 
 #[test]
-fn what_a_running_node_does_not_read_again_is_named() {
-    let changed = from_file("memory = \"1GiB\"\nrequirepass = \"other\"").expect("fine");
+fn differences_exclude_reloadable_settings() {
+    let changed = from_file("memory = \"1GiB\"\nrequirepass = \"other\"").expect("valid config");
     assert_eq!(Config::default().differences(&changed), ["memory"]);
 }
 
 #[test]
-fn the_printed_defaults_are_the_defaults() {
+fn printed_defaults_round_trip() {
     let printed = defaults_toml();
     assert_eq!(from_file(&printed), Ok(Config::default()));
     let uncommented: String = printed
@@ -209,7 +210,7 @@ fn examples_are_valid() {
 }
 
 #[test]
-fn values_are_shown_as_they_are_read() {
+fn formats_values_as_toml() {
     for (text, shown) in [
         ("memory = \"1024KiB\"", "\"1MiB\""),
         ("memory = 1025", "\"1025B\""),
@@ -218,7 +219,7 @@ fn values_are_shown_as_they_are_read() {
         ("retry-after = \"120s\"", "\"2m\""),
         ("advertise = \"a\\\"b\"", "'a\"b'"),
     ] {
-        let config = from_file(text).expect("fine");
+        let config = from_file(text).expect("valid config");
         let name = text.split(' ').next().expect("a key");
         let key = keys().find(|key| key.name == name).expect("known");
         assert_eq!((key.show)(&config).as_deref(), Some(shown), "{text}");
@@ -226,10 +227,10 @@ fn values_are_shown_as_they_are_read() {
 }
 
 #[test]
-fn zero_is_a_value_where_it_means_never_or_no_limit() {
+fn accepts_zero_where_it_disables() {
     let config =
         from_file("scrub-interval = \"0s\"\ncheck-interval = \"0ms\"\nsnapshot-rate = 0\n");
-    let config = config.expect("fine");
+    let config = config.expect("valid config");
     assert!(config.scrub_interval.0.is_zero() && config.check_interval.0.is_zero());
     assert_eq!(config.snapshot_rate.0, Size(0));
     assert!(refused("memory = 0").contains("a number of bytes"));
@@ -237,7 +238,7 @@ fn zero_is_a_value_where_it_means_never_or_no_limit() {
 }
 
 #[test]
-fn the_idle_timeout_is_whole_seconds() {
+fn idle_timeout_is_whole_seconds() {
     for (text, seconds) in [("timeout = 0", 0), ("timeout = 300", 300), ("timeout = \"5m\"", 300)] {
         let mut config = Config::default();
         file::apply(&mut config, "file", text).expect("valid");
@@ -248,7 +249,7 @@ fn the_idle_timeout_is_whole_seconds() {
 }
 
 #[test]
-fn contradictory_client_settings_are_refused() {
+fn rejects_conflicting_client_settings() {
     for text in [
         "redis-mode = \"standalone\"\nredirect = \"always\"",
         "tls-listen-cluster = \"127.0.0.1:7461\"",
@@ -261,7 +262,7 @@ fn contradictory_client_settings_are_refused() {
 
 /// `KONTIKI_REWRITE=1 cargo test -p kontiki documented` regenerates the page.
 #[test]
-fn the_keys_are_documented() {
+fn keys_are_documented() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/configuration.md");
     let expected = reference_markdown();
     if std::env::var_os("KONTIKI_REWRITE").is_some() {
@@ -287,17 +288,17 @@ fn tempfile(text: &str) -> PathBuf {
 
 /// The example configuration in docs/hosts.md must parse.
 #[test]
-fn the_file_for_three_hosts_is_understood() {
+fn hosts_example_parses() {
     let page = include_str!("../../../../docs/hosts.md");
     let file = page.split("```toml\n").nth(1).and_then(|rest| rest.split("```").next());
     let mut config = Config::default();
     file::apply(&mut config, "docs/hosts.md", file.expect("a file")).expect("known keys");
-    config.check().expect("settings that go together");
+    config.check().expect("consistent settings");
     assert_eq!((config.id, config.peer.len()), (Some(1), 2));
 }
 
 #[test]
-fn a_renamed_setting_keeps_its_old_name() {
+fn renamed_setting_keeps_old_name() {
     use clap::Parser;
 
     let mut config = Config::default();

@@ -48,7 +48,7 @@ impl fmt::Display for Value {
         match self {
             Self::Loose(text) | Self::Text(text) => write!(f, "\"{text}\""),
             Self::Integer(number) => write!(f, "{number}"),
-            Self::Boolean(truth) => write!(f, "{truth}"),
+            Self::Boolean(boolean) => write!(f, "{boolean}"),
             Self::List(_) => f.write_str("a list"),
             Self::Other(kind) => write!(f, "a {kind}"),
         }
@@ -66,7 +66,7 @@ pub(super) trait Setting: Sized {
     fn read(value: &Value) -> Result<Self, String>;
 
     /// Formats the value as TOML. Returns `None` if it is unset.
-    fn shown(&self) -> Option<String>;
+    fn to_toml(&self) -> Option<String>;
 }
 
 fn wrong(expected: &str, value: &Value) -> String {
@@ -85,8 +85,8 @@ impl<T: Setting> Setting for Option<T> {
         T::read(value).map(Some)
     }
 
-    fn shown(&self) -> Option<String> {
-        self.as_ref()?.shown()
+    fn to_toml(&self) -> Option<String> {
+        self.as_ref()?.to_toml()
     }
 }
 
@@ -95,14 +95,14 @@ impl Setting for bool {
 
     fn read(value: &Value) -> Result<Self, String> {
         match value {
-            Value::Boolean(truth) => Ok(*truth),
+            Value::Boolean(boolean) => Ok(*boolean),
             Value::Loose(text) if text == "true" => Ok(true),
             Value::Loose(text) if text == "false" => Ok(false),
             _ => Err(wrong("true or false", value)),
         }
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(self.to_string())
     }
 }
@@ -118,7 +118,7 @@ macro_rules! number {
                 number.ok_or_else(|| wrong(&format!("a number from 1 to {}", Self::MAX), value))
             }
 
-            fn shown(&self) -> Option<String> {
+            fn to_toml(&self) -> Option<String> {
                 Some(self.to_string())
             }
         }
@@ -135,16 +135,16 @@ impl Setting for ClusterVersion {
 
     fn read(value: &Value) -> Result<Self, String> {
         let number = value.unsigned().and_then(|number| u8::try_from(number).ok());
-        let known = || {
+        let error = || {
             wrong(
                 &format!("a cluster version (level) from {} to {}", Self::FIRST, Self::NEWEST),
                 value,
             )
         };
-        number.and_then(Self::known).ok_or_else(known)
+        number.and_then(Self::known).ok_or_else(error)
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(self.to_string())
     }
 }
@@ -159,7 +159,7 @@ impl Setting for String {
         }
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(self))
     }
 }
@@ -171,7 +171,7 @@ impl Setting for PathBuf {
         String::read(value).map(Self::from).map_err(|_| wrong("a path", value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(&self.display().to_string()))
     }
 }
@@ -228,8 +228,8 @@ impl Setting for OrZero<Size> {
         size.map(|size| Self(Size(size))).ok_or_else(|| wrong(A_SIZE, value))
     }
 
-    fn shown(&self) -> Option<String> {
-        self.0.shown()
+    fn to_toml(&self) -> Option<String> {
+        self.0.to_toml()
     }
 }
 
@@ -246,8 +246,8 @@ impl Setting for OrZero<Duration> {
         value.text().and_then(parse).map(Self).ok_or_else(|| wrong(A_TIME, value))
     }
 
-    fn shown(&self) -> Option<String> {
-        self.0.shown()
+    fn to_toml(&self) -> Option<String> {
+        self.0.to_toml()
     }
 }
 
@@ -259,7 +259,7 @@ impl Setting for Size {
         size.map(|size| size.0).ok_or_else(|| wrong(A_SIZE, value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(&self.to_string()))
     }
 }
@@ -276,11 +276,11 @@ impl Setting for Duration {
         time.map(|time| time.0).ok_or_else(|| wrong(A_TIME, value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         let micros = u64::try_from(self.as_micros()).unwrap_or(u64::MAX);
         let fits = |(_, unit): &&(&str, u64)| micros.is_multiple_of(*unit);
-        let (unit, each) = TIME_UNITS.iter().find(fits).unwrap_or(&("us", 1));
-        Some(quoted(&format!("{}{unit}", micros / each)))
+        let (unit, unit_micros) = TIME_UNITS.iter().find(fits).unwrap_or(&("us", 1));
+        Some(quoted(&format!("{}{unit}", micros / unit_micros)))
     }
 }
 
@@ -296,11 +296,12 @@ impl Setting for Seconds {
             let OrZero(time) = OrZero::<Duration>::read(value).ok()?;
             (time.subsec_nanos() == 0).then_some(time.as_secs())
         };
-        let seconds = value.unsigned().or_else(with_unit).and_then(|all| u32::try_from(all).ok());
+        let seconds =
+            value.unsigned().or_else(with_unit).and_then(|total| u32::try_from(total).ok());
         seconds.map(Self).ok_or_else(|| wrong("whole seconds such as 300 or \"5m\"", value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(self.0.to_string())
     }
 }
@@ -313,7 +314,7 @@ impl Setting for EventFlags {
         flags.ok_or_else(|| wrong("letters out of \"Ag$lshzxeKEtmdn\"", value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(&self.to_string()))
     }
 }
@@ -341,7 +342,7 @@ impl Setting for Peer {
         value.text().and_then(parse).ok_or_else(|| wrong("\"ID=HOST:PORT\"", value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(&format!("{}={}", self.id, self.address)))
     }
 }
@@ -353,21 +354,21 @@ impl Setting for Vec<Peer> {
     fn read(value: &Value) -> Result<Self, String> {
         match value {
             Value::List(values) => {
-                let each: Result<Vec<Self>, _> = values.iter().map(Self::read).collect();
-                Ok(each?.concat())
+                let parts: Result<Vec<Self>, _> = values.iter().map(Self::read).collect();
+                Ok(parts?.concat())
             }
             Value::Loose(text) => {
-                let one = |text: &str| Peer::read(&Value::Loose(text.to_owned()));
-                text.split(',').map(one).collect()
+                let parse_peer = |text: &str| Peer::read(&Value::Loose(text.to_owned()));
+                text.split(',').map(parse_peer).collect()
             }
             Value::Text(_) => Ok(vec![Peer::read(value)?]),
             _ => Err(wrong("a list of \"ID=HOST:PORT\"", value)),
         }
     }
 
-    fn shown(&self) -> Option<String> {
-        let each: Vec<_> = self.iter().filter_map(Setting::shown).collect();
-        (!each.is_empty()).then(|| format!("[{}]", each.join(", ")))
+    fn to_toml(&self) -> Option<String> {
+        let items: Vec<_> = self.iter().filter_map(Setting::to_toml).collect();
+        (!items.is_empty()).then(|| format!("[{}]", items.join(", ")))
     }
 }
 
@@ -391,7 +392,7 @@ impl Setting for LogFormat {
         }
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(match self {
             Self::Text => "text",
             Self::Json => "json",
@@ -403,11 +404,11 @@ impl Setting for Redirect {
     const PLACEHOLDER: Option<&'static str> = Some("MODE");
 
     fn read(value: &Value) -> Result<Self, String> {
-        let named = value.text().and_then(Self::named);
-        named.ok_or_else(|| wrong("\"auto\", \"always\" or \"never\"", value))
+        let parsed = value.text().and_then(Self::named);
+        parsed.ok_or_else(|| wrong("\"auto\", \"always\" or \"never\"", value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(self.name()))
     }
 }
@@ -416,11 +417,11 @@ impl Setting for RedisMode {
     const PLACEHOLDER: Option<&'static str> = Some("MODE");
 
     fn read(value: &Value) -> Result<Self, String> {
-        let named = value.text().and_then(Self::named);
-        named.ok_or_else(|| wrong("\"auto\", \"standalone\" or \"cluster\"", value))
+        let parsed = value.text().and_then(Self::named);
+        parsed.ok_or_else(|| wrong("\"auto\", \"standalone\" or \"cluster\"", value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(self.name()))
     }
 }
@@ -429,11 +430,11 @@ impl Setting for CrossSlot {
     const PLACEHOLDER: Option<&'static str> = Some("POLICY");
 
     fn read(value: &Value) -> Result<Self, String> {
-        let named = value.text().and_then(Self::named);
-        named.ok_or_else(|| wrong("\"allow\" or \"refuse\"", value))
+        let parsed = value.text().and_then(Self::named);
+        parsed.ok_or_else(|| wrong("\"allow\" or \"refuse\"", value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(self.name()))
     }
 }
@@ -445,7 +446,7 @@ impl Setting for Policy {
         value.text().and_then(Self::named).ok_or_else(|| wrong(Self::NAMES, value))
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(self.name()))
     }
 }
@@ -462,7 +463,7 @@ impl Setting for ClientCertificates {
         }
     }
 
-    fn shown(&self) -> Option<String> {
+    fn to_toml(&self) -> Option<String> {
         Some(quoted(match self {
             Self::Off => "off",
             Self::Optional => "optional",

@@ -94,7 +94,7 @@ impl AccessArgs {
 
     /// Returns the flags as environment variables for a child process.
     pub(super) fn for_children(&self) -> Vec<(&'static str, PathBuf)> {
-        let all = [
+        let variables = [
             ("KONTIKI_PASSWORD_FILE", &self.password_file),
             ("KONTIKI_CLUSTER_SECRET_FILE", &self.secret_file),
             ("KONTIKI_TLS_AUTHORITY", &self.tls_authority),
@@ -103,7 +103,7 @@ impl AccessArgs {
         ];
         let name =
             self.tls_server_name.as_ref().map(|name| ("KONTIKI_TLS_SERVER_NAME", name.into()));
-        let files = all.into_iter().filter_map(|(name, path)| Some((name, path.clone()?)));
+        let files = variables.into_iter().filter_map(|(name, path)| Some((name, path.clone()?)));
         files.chain(name).collect()
     }
 
@@ -124,13 +124,13 @@ impl AccessArgs {
         })
     }
 
-    /// Returns the security settings for a coordinator (`takes_jobs`) or a worker. Rejects a
+    /// Returns the security settings for a coordinator (`accepts_jobs`) or a worker. Rejects a
     /// non-loopback `listen` without authentication, unless `--insecure` is set.
     pub(super) fn server(
         &self,
         server: &ServerArgs,
         listen: SocketAddr,
-        takes_jobs: bool,
+        accepts_jobs: bool,
     ) -> Result<Security> {
         let mut security = self.client()?;
         if let Some(tls) = &mut security.tls {
@@ -141,15 +141,15 @@ impl AccessArgs {
             }
             tls.peer_certificates = server.tls_peer_certificates;
         }
-        let open = security.secret.is_none() && !server.tls_peer_certificates;
+        let is_unauthenticated = security.secret.is_none() && !server.tls_peer_certificates;
         if !listen.ip().is_loopback() && !server.insecure {
-            if open {
+            if is_unauthenticated {
                 bail!(
                     "{listen} is not a loopback address and no secret is set\nhint: set \
                      --secret-file (or mutual TLS), or --insecure"
                 );
             }
-            if takes_jobs && security.password.is_none() {
+            if accepts_jobs && security.password.is_none() {
                 bail!(
                     "{listen} is not a loopback address and no password is set\nhint: set \
                      --password-file, or --insecure"

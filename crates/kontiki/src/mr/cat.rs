@@ -22,14 +22,14 @@ pub(super) struct CatArgs {
 
 pub(super) fn run(args: &CatArgs) -> Result<()> {
     let mut out = BufWriter::with_capacity(256 * 1024, stdout().lock());
-    for folder in &args.output {
-        let shown = folder.display();
-        for output in in_order(folder)? {
+    for dir in &args.output {
+        let display = dir.display();
+        for output in in_order(dir)? {
             let mut error = None;
-            let written = copy(&output, &mut ErrorRecorder { out: &mut out, error: &mut error });
+            let result = copy(&output, &mut ErrorRecorder { out: &mut out, error: &mut error });
             match error {
                 Some(error) => return unless_closed(Err(error)).context("cannot write to stdout"),
-                None => written.with_context(|| format!("cannot read the output in {shown}"))?,
+                None => result.with_context(|| format!("cannot read the output in {display}"))?,
             }
         }
     }
@@ -37,16 +37,16 @@ pub(super) fn run(args: &CatArgs) -> Result<()> {
 }
 
 /// Returns the files of a complete output, in order.
-pub(super) fn in_order(folder: &Path) -> Result<Vec<Vec<u8>>> {
-    let shown = folder.display();
-    if !is_url(folder.as_os_str().as_bytes()) && output_lock::is_incomplete(folder) {
-        bail!("{shown} is not complete: its job is still running, or was killed");
+pub(super) fn in_order(dir: &Path) -> Result<Vec<Vec<u8>>> {
+    let display = dir.display();
+    if !is_url(dir.as_os_str().as_bytes()) && output_lock::is_incomplete(dir) {
+        bail!("{display} is not complete: its job is still running, or was killed");
     }
-    let found = outputs(folder).with_context(|| format!("cannot read the directory {shown}"))?;
-    if found.is_empty() {
-        bail!("there is no output of a job in {shown}");
+    let files = outputs(dir).with_context(|| format!("cannot read the directory {display}"))?;
+    if files.is_empty() {
+        bail!("there is no output of a job in {display}");
     }
-    Ok(found)
+    Ok(files)
 }
 
 /// A writer that records its errors, to distinguish them from read errors.

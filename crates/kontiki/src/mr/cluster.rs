@@ -30,8 +30,9 @@ pub(super) fn runtime() -> Result<Runtime> {
 }
 
 fn address(text: &str) -> Result<SocketAddr> {
-    let mut found = text.to_socket_addrs().with_context(|| format!("invalid address: {text}"))?;
-    found.next().ok_or_else(|| anyhow!("invalid address: {text}"))
+    let mut addresses =
+        text.to_socket_addrs().with_context(|| format!("invalid address: {text}"))?;
+    addresses.next().ok_or_else(|| anyhow!("invalid address: {text}"))
 }
 
 async fn asked_to_stop() -> Result<()> {
@@ -81,8 +82,8 @@ pub(super) fn coordinator(args: &CoordinatorArgs) -> Result<()> {
         let mut coordinator = match &args.journal {
             None => Coordinator::start(config)?,
             Some(url) => {
-                let on_standby = |own: SocketAddr, leads: &str| {
-                    println!("standing by  grpc {own}  leads {leads}");
+                let on_standby = |own_address: SocketAddr, leader: &str| {
+                    println!("standing by  grpc {own_address}  leads {leader}");
                 };
                 let journal = url.as_bytes();
                 tokio::select! {
@@ -123,7 +124,7 @@ pub(super) fn worker(args: &WorkerArgs) -> Result<()> {
         security: args.access.server(&args.server, listen, false)?,
     };
     let runtime = runtime()?;
-    let done = runtime.block_on(async {
+    let result = runtime.block_on(async {
         let worker = Worker::open(config, Jobs::new())?;
         println!("listening  shuffle {}", worker.address());
         let stop = async {
@@ -136,19 +137,19 @@ pub(super) fn worker(args: &WorkerArgs) -> Result<()> {
     });
     // Abandon running attempts.
     runtime.shutdown_background();
-    done
+    result
 }
 
 /// Returns the named job, or the only running job if none is named.
-pub(super) async fn chosen(client: &Client, named: Option<&str>) -> Result<JobId> {
-    let job = match named {
+pub(super) async fn chosen(client: &Client, job_id: Option<&str>) -> Result<JobId> {
+    let job = match job_id {
         Some(job) => job.to_owned(),
         None => {
             let status: Value = serde_json::from_str(&client.status().await?)?;
             let jobs = status["jobs"].as_array().into_iter().flatten();
-            let live = jobs.filter(|job| job["state"] == "running");
-            let live: Vec<&str> = live.filter_map(|job| job["job"].as_str()).collect();
-            match live.as_slice() {
+            let running = jobs.filter(|job| job["state"] == "running");
+            let running: Vec<&str> = running.filter_map(|job| job["job"].as_str()).collect();
+            match running.as_slice() {
                 [job] => (*job).to_owned(),
                 [] => bail!("no job is running"),
                 several => bail!("several jobs are running; name one: {}", several.join(" ")),
@@ -188,24 +189,24 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
         println!("{text}");
         return Ok(());
     }
-    let mut all: Value =
+    let mut report: Value =
         serde_json::from_str(&text).context("malformed status from the coordinator")?;
     if args.job.is_some() {
-        all = serde_json::json!({"jobs": [all]});
+        report = serde_json::json!({"jobs": [report]});
     }
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let plain = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    for job in list(&all["jobs"]) {
+    let to_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    for job in list(&report["jobs"]) {
         println!(
             "job {}  {}  {}  {:.1} s",
-            plain(&job["job"]),
-            plain(&job["name"]),
-            plain(&job["state"]),
+            to_text(&job["job"]),
+            to_text(&job["name"]),
+            to_text(&job["state"]),
             job["seconds"].as_f64().unwrap_or_default()
         );
         for phase in ["maps", "reduces"] {
-            let of = &job[phase];
-            let number = |name: &str| plain(&of[name]);
+            let counts = &job[phase];
+            let number = |name: &str| to_text(&counts[name]);
             println!(
                 "  {phase:<8} {}/{} done, {} running, {} attempts, {} backups, {} run again, {} \
                  failed, {} lost",
@@ -222,38 +223,38 @@ pub(super) fn status(args: &StatusArgs) -> Result<()> {
         for attempt in list(&job["running"]) {
             println!(
                 "  {} on {} for {:.1} s  {}",
-                plain(&attempt["task"]),
-                plain(&attempt["worker"]),
+                to_text(&attempt["task"]),
+                to_text(&attempt["worker"]),
                 attempt["seconds"].as_f64().unwrap_or_default(),
-                plain(&attempt["status"])
+                to_text(&attempt["status"])
             );
         }
         for attempt in list(&job["attempts"]) {
             let seconds = |name: &str| attempt[name].as_f64().unwrap_or_default();
             println!(
                 "  attempt {} of {} on {}: {}, from {:.1} to {:.1} s",
-                plain(&attempt["attempt"]),
-                plain(&attempt["task"]),
-                plain(&attempt["worker"]),
-                plain(&attempt["state"]),
+                to_text(&attempt["attempt"]),
+                to_text(&attempt["task"]),
+                to_text(&attempt["worker"]),
+                to_text(&attempt["state"]),
                 seconds("from_seconds"),
                 seconds("to_seconds")
             );
-            plain(&attempt["stderr"]).lines().for_each(|line| println!("    {line}"));
+            to_text(&attempt["stderr"]).lines().for_each(|line| println!("    {line}"));
         }
         for error in list(&job["errors"]) {
-            println!("  {}: {}", plain(&error["task"]), plain(&error["error"]));
+            println!("  {}: {}", to_text(&error["task"]), to_text(&error["error"]));
         }
     }
-    for worker in list(&all["workers"]) {
+    for worker in list(&report["workers"]) {
         println!(
             "worker {}  {}  {} of {} slots, {} done, {} failed",
-            plain(&worker["worker"]),
-            plain(&worker["address"]),
-            plain(&worker["running"]),
-            plain(&worker["slots"]),
-            plain(&worker["done"]),
-            plain(&worker["failed"])
+            to_text(&worker["worker"]),
+            to_text(&worker["address"]),
+            to_text(&worker["running"]),
+            to_text(&worker["slots"]),
+            to_text(&worker["done"]),
+            to_text(&worker["failed"])
         );
     }
     Ok(())
@@ -268,22 +269,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn coordinators_and_workers_start_as_their_help_says() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let mut tried = 0;
-        for (line, cli) in examples(folder.path()) {
+    fn help_examples_pass_security_checks() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let mut checked = 0;
+        for (line, cli) in examples(dir.path()) {
             let Command::Mr(mr) = cli.command else { continue };
-            let (access, server, listen, takes_jobs) = match &mr.command {
+            let (access, server, listen, accepts_jobs) = match &mr.command {
                 MrCommand::Coordinator(args) => (&args.access, &args.server, &args.listen, true),
                 MrCommand::Worker(args) => (&args.access, &args.server, &args.listen, false),
                 _ => continue,
             };
             let listen = address(listen).expect("an address");
-            if let Err(error) = access.server(server, listen, takes_jobs) {
+            if let Err(error) = access.server(server, listen, accepts_jobs) {
                 panic!("{line}: {error}");
             }
-            tried += 1;
+            checked += 1;
         }
-        assert!(tried >= 3);
+        assert!(checked >= 3);
     }
 }

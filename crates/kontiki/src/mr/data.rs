@@ -15,34 +15,34 @@ use super::{DumpArgs, GenArgs, Kind};
 
 /// Generates test data.
 pub(super) fn generate(args: &GenArgs) -> Result<()> {
-    let mut from = Vec::new();
+    let mut samples = Vec::new();
     for path in &args.from {
         let bytes = fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        from.extend_from_slice(&bytes);
-        if !from.ends_with(b"\n") {
-            from.push(b'\n');
+        samples.extend_from_slice(&bytes);
+        if !samples.ends_with(b"\n") {
+            samples.push(b'\n');
         }
     }
-    if !from.is_empty() && args.kind != Kind::Text {
+    if !samples.is_empty() && args.kind != Kind::Text {
         bail!("--from is only valid for text");
     }
-    let make = |bytes: u64, seed: u64, to: &mut dyn Write| match args.kind {
-        Kind::Text if from.is_empty() => text(bytes, seed, to),
-        Kind::Text => text_of_lines(bytes, seed, &from, to),
-        Kind::Sort => records(bytes, seed, to),
+    let write_data = |bytes: u64, seed: u64, out: &mut dyn Write| match args.kind {
+        Kind::Text if samples.is_empty() => text(bytes, seed, out),
+        Kind::Text => text_of_lines(bytes, seed, &samples, out),
+        Kind::Sort => records(bytes, seed, out),
     };
-    let Some(folder) = &args.output else {
-        let written = make(args.size, args.seed, &mut stdout().lock()).map(|_| ());
-        return unless_closed(written).context("cannot write to stdout");
+    let Some(dir) = &args.output else {
+        let result = write_data(args.size, args.seed, &mut stdout().lock()).map(|_| ());
+        return unless_closed(result).context("cannot write to stdout");
     };
-    fs::create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     for number in 0..args.files {
-        let path = folder.join(format!("part-{number}"));
+        let path = dir.join(format!("part-{number}"));
         // The first files take one byte each of the remainder.
         let bytes = args.size / args.files + u64::from(number < args.size % args.files);
         let write = || -> io::Result<u64> {
             let mut file = File::create_new(&path)?;
-            make(bytes, args.seed.wrapping_add(number), &mut file)
+            write_data(bytes, args.seed.wrapping_add(number), &mut file)
         };
         write().with_context(|| format!("cannot write {}", path.display()))?;
     }
@@ -50,10 +50,10 @@ pub(super) fn generate(args: &GenArgs) -> Result<()> {
 }
 
 /// Ignores a broken pipe, since a reader such as `head` may exit early.
-pub(super) fn unless_closed(written: io::Result<()>) -> io::Result<()> {
-    match written {
+pub(super) fn unless_closed(result: io::Result<()>) -> io::Result<()> {
+    match result {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        written => written,
+        result => result,
     }
 }
 
@@ -84,16 +84,16 @@ fn print(fetch: &dyn Fetch, map: u32, reduce: u32) -> Result<()> {
     for run in &bucket.runs {
         let mut reader = RunReader::new(fetch, &bucket.file, reduce, *run, 1 << 20);
         while reader.advance()? {
-            let written = write_text(&mut out, reader.key())
+            let result = write_text(&mut out, reader.key())
                 .and_then(|()| out.write_all(b"\t"))
                 .and_then(|()| write_text(&mut out, reader.value()))
                 .and_then(|()| out.write_all(b"\n"));
-            if let Err(error) = &written
+            if let Err(error) = &result
                 && error.kind() == io::ErrorKind::BrokenPipe
             {
                 return Ok(());
             }
-            written?;
+            result?;
         }
     }
     unless_closed(out.flush()).context("cannot write to stdout")

@@ -24,5 +24,5 @@ pub(super) trait FrontEndJob: Debug {
     fn check(&self, files: &[InputFile]) -> Result<()>;
 
     /// Reports the job's statistics in the front end's format.
-    fn report_stats(&self, figures: JobStats<'_>);
+    fn report_stats(&self, stats: JobStats<'_>);
 }

@@ -42,27 +42,30 @@ impl std::error::Error for Interrupted {}
 pub(super) struct Interrupt(Arc<AtomicI32>);
 
 impl Interrupt {
-    /// Calls `act` on a dedicated thread at the first signal. Exits the process after `grace`, or
-    /// at a second signal.
-    pub(super) fn listen(grace: Duration, act: impl FnOnce() + Send + 'static) -> Result<Self> {
+    /// Calls `on_signal` on a dedicated thread at the first signal. Exits the process after
+    /// `grace`, or at a second signal.
+    pub(super) fn listen(
+        grace: Duration,
+        on_signal: impl FnOnce() + Send + 'static,
+    ) -> Result<Self> {
         let runtime = Builder::new_current_thread().enable_all().build();
         let runtime = runtime.context("cannot listen for signals")?;
         let mut signals = {
-            let _on = runtime.enter();
+            let _guard = runtime.enter();
             Signals::open().context("cannot listen for signals")?
         };
         let caught = Arc::new(AtomicI32::new(0));
         let shared = Arc::clone(&caught);
-        let listening = move || {
+        let listener = move || {
             runtime.block_on(async {
                 let first = signals.next().await;
                 shared.store(first, SeqCst);
-                act();
+                on_signal();
                 let _ = tokio::time::timeout(grace, signals.next()).await;
                 std::process::exit(Interrupted(first).exit_code().into())
             })
         };
-        let thread = std::thread::Builder::new().name("signals".into()).spawn(listening);
+        let thread = std::thread::Builder::new().name("signals".into()).spawn(listener);
         thread.context("cannot listen for signals")?;
         Ok(Self(caught))
     }

@@ -29,19 +29,19 @@ pub(super) struct Claim {
 
 impl Claim {
     /// Locks an existing directory. Returns `None` if the file system does not support locks.
-    pub(super) fn take(folder: &Path) -> Result<Option<Self>> {
-        let path = folder.join(NAME);
-        let failed = || format!("cannot write {}", path.display());
+    pub(super) fn take(dir: &Path) -> Result<Option<Self>> {
+        let path = dir.join(NAME);
+        let context = || format!("cannot write {}", path.display());
         let mut options = File::options();
         let file = options.read(true).write(true).create(true).truncate(false).open(&path);
-        let file = file.with_context(failed)?;
+        let file = file.with_context(context)?;
         match file.try_lock() {
             Ok(()) => Ok(Some(Self { path, file })),
             Err(TryLockError::WouldBlock) => {
-                bail!("another run writes to the output {}", folder.display())
+                bail!("another run writes to the output {}", dir.display())
             }
             Err(TryLockError::Error(_)) => {
-                fs::remove_file(&path).with_context(failed)?;
+                fs::remove_file(&path).with_context(context)?;
                 Ok(None)
             }
         }
@@ -49,13 +49,13 @@ impl Claim {
 
     /// Takes over the lock of a run that was killed before completing, if there is one. Its partial
     /// output is not removed.
-    pub(super) fn inherit(folder: &Path) -> Result<Option<Self>> {
-        if !folder.join(NAME).exists() {
+    pub(super) fn inherit(dir: &Path) -> Result<Option<Self>> {
+        if !dir.join(NAME).exists() {
             return Ok(None);
         }
         // Read the file under the lock, since the other run may be about to complete.
-        let claim = Self::take(folder)?;
-        Ok(claim.filter(|claim| !claim.text().ends_with(COMPLETE)))
+        let lock = Self::take(dir)?;
+        Ok(lock.filter(|lock| !lock.text().ends_with(COMPLETE)))
     }
 
     fn text(&self) -> String {
@@ -83,14 +83,14 @@ impl Claim {
 
     /// Returns whether the lock file is the directory's only entry.
     pub(super) fn is_alone(&self) -> std::io::Result<bool> {
-        let folder = self.path.parent().unwrap_or(Path::new("."));
-        Ok(fs::read_dir(folder)?.count() <= 1)
+        let dir = self.path.parent().unwrap_or(Path::new("."));
+        Ok(fs::read_dir(dir)?.count() <= 1)
     }
 
     /// Removes the previous run's partial output.
     pub(super) fn clear(&self) -> Result<()> {
-        let folder = self.path.parent().unwrap_or(Path::new("."));
-        clear(folder).with_context(|| format!("cannot empty {}", folder.display()))?;
+        let dir = self.path.parent().unwrap_or(Path::new("."));
+        clear(dir).with_context(|| format!("cannot empty {}", dir.display()))?;
         self.file.set_len(0).context("cannot write to the output directory")
     }
 }
@@ -103,30 +103,30 @@ impl Drop for Claim {
 }
 
 /// Returns whether the directory belongs to a run that has not completed.
-pub(super) fn is_incomplete(folder: &Path) -> bool {
-    fs::read_to_string(folder.join(NAME)).is_ok_and(|text| !text.ends_with(COMPLETE))
+pub(super) fn is_incomplete(dir: &Path) -> bool {
+    fs::read_to_string(dir.join(NAME)).is_ok_and(|text| !text.ends_with(COMPLETE))
 }
 
 /// Removes this process's lock file, immediately before it exits.
-pub(super) fn release(folder: &Path) {
+pub(super) fn release(dir: &Path) {
     // Best effort: the next run detects a stale lock file.
-    let _ = fs::remove_file(folder.join(NAME));
+    let _ = fs::remove_file(dir.join(NAME));
 }
 
 /// Removes everything that a run writes to its output directory, except the lock file.
-pub(super) fn clear(folder: &Path) -> std::io::Result<()> {
+pub(super) fn clear(dir: &Path) -> std::io::Result<()> {
     // Remove the work directory first, since orphaned attempts may still commit outputs from it.
-    retire(&folder.join("_work"))?;
-    for entry in fs::read_dir(folder)? {
+    retire(&dir.join("_work"))?;
+    for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         let text = name.to_string_lossy();
         if text.starts_with("_work.") {
-            fs::remove_dir_all(folder.join(name))?;
+            fs::remove_dir_all(dir.join(name))?;
             continue;
         }
-        let ours = text.starts_with("skipped-") || text == "_sequential" || text == SUCCESS;
-        if ours || Names::number(&text).is_some() {
-            fs::remove_file(folder.join(name))?;
+        let is_ours = text.starts_with("skipped-") || text == "_sequential" || text == SUCCESS;
+        if is_ours || Names::number(&text).is_some() {
+            fs::remove_file(dir.join(name))?;
         }
     }
     Ok(())
@@ -135,18 +135,18 @@ pub(super) fn clear(folder: &Path) -> std::io::Result<()> {
 /// Removes a directory that other processes may still be writing to. It is renamed first, so that
 /// their paths stop resolving.
 pub(super) fn retire(work: &Path) -> std::io::Result<()> {
-    let mut gone = work.to_path_buf();
-    gone.set_extension(std::process::id().to_string());
-    match fs::rename(work, &gone) {
+    let mut renamed_path = work.to_path_buf();
+    renamed_path.set_extension(std::process::id().to_string());
+    match fs::rename(work, &renamed_path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         renamed => renamed?,
     }
     loop {
-        match fs::remove_dir_all(&gone) {
+        match fs::remove_dir_all(&renamed_path) {
             // A file was created concurrently. Retry.
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {}
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-            done => return done,
+            result => return result,
         }
     }
 }
@@ -156,15 +156,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_dead_run_left_is_removed_and_nothing_else() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let folder = folder.path();
-        assert!(Claim::inherit(folder).expect("looked").is_none());
-        let claim = Claim::take(folder).expect("taken").expect("locks work here");
-        assert!(Claim::take(folder).is_err(), "it is taken");
-        claim.note("http://host:1,http://host:2", 7).expect("noted");
+    fn clears_only_leftovers_of_killed_run() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let dir = dir.path();
+        assert!(Claim::inherit(dir).expect("inspect lock").is_none());
+        let lock = Claim::take(dir).expect("acquire lock").expect("file system supports locks");
+        assert!(Claim::take(dir).is_err(), "already locked");
+        lock.note("http://host:1,http://host:2", 7).expect("write lock file");
         for work in ["_work/worker", "_work.7"] {
-            fs::create_dir_all(folder.join(work)).expect("made");
+            fs::create_dir_all(dir.join(work)).expect("create dir");
         }
         for name in [
             "_work/worker/x",
@@ -175,25 +175,25 @@ mod tests {
             "mr-out-x",
             "mine",
         ] {
-            fs::write(folder.join(name), "").expect("written");
+            fs::write(dir.join(name), "").expect("written");
         }
         // Simulate a kill: the lock is released, but the file remains.
-        let text = fs::read(folder.join(NAME)).expect("there");
-        drop(claim);
-        fs::write(folder.join(NAME), text).expect("written");
-        let claim = Claim::inherit(folder).expect("looked").expect("it is there");
-        assert_eq!(claim.job(), Some(("http://host:1,http://host:2".into(), 7)));
-        claim.clear().expect("cleared");
-        assert_eq!(claim.job(), None);
-        claim.complete().expect("noted");
-        let text = fs::read(folder.join(NAME)).expect("there");
-        drop(claim);
-        fs::write(folder.join(NAME), text).expect("written");
-        assert!(Claim::inherit(folder).expect("looked").is_none(), "it is a result");
-        assert!(!folder.join(NAME).exists(), "and free");
-        let mut left: Vec<_> = fs::read_dir(folder).expect("listed").flatten().collect();
-        left.sort_by_key(fs::DirEntry::file_name);
-        let left: Vec<_> = left.iter().map(fs::DirEntry::file_name).collect();
-        assert_eq!(left, ["mine", "mr-out-x"]);
+        let text = fs::read(dir.join(NAME)).expect("exists");
+        drop(lock);
+        fs::write(dir.join(NAME), text).expect("written");
+        let lock = Claim::inherit(dir).expect("inspect lock").expect("stale lock exists");
+        assert_eq!(lock.job(), Some(("http://host:1,http://host:2".into(), 7)));
+        lock.clear().expect("cleared");
+        assert_eq!(lock.job(), None);
+        lock.complete().expect("write lock file");
+        let text = fs::read(dir.join(NAME)).expect("exists");
+        drop(lock);
+        fs::write(dir.join(NAME), text).expect("written");
+        assert!(Claim::inherit(dir).expect("inspect lock").is_none(), "the output is complete");
+        assert!(!dir.join(NAME).exists(), "the lock file is removed");
+        let mut remaining: Vec<_> = fs::read_dir(dir).expect("listed").flatten().collect();
+        remaining.sort_by_key(fs::DirEntry::file_name);
+        let remaining: Vec<_> = remaining.iter().map(fs::DirEntry::file_name).collect();
+        assert_eq!(remaining, ["mine", "mr-out-x"]);
     }
 }

@@ -36,26 +36,26 @@ impl<'a> Reporter<'a> {
 
     /// Reports progress until [`Reporter::end`] is called. Blocks, so it needs its own thread.
     pub(super) fn report(&self) {
-        let terminal = stderr().is_terminal();
-        let look = if terminal { REFRESH_INTERVALS[0] } else { REFRESH_INTERVALS[1] };
-        let mut shown = false;
+        let is_terminal = stderr().is_terminal();
+        let interval = if is_terminal { REFRESH_INTERVALS[0] } else { REFRESH_INTERVALS[1] };
+        let mut has_printed = false;
         let mut ended = self.ended.lock().unwrap_or_else(PoisonError::into_inner);
         while !*ended {
-            let waited = self.changed.wait_timeout(ended, look);
+            let waited = self.changed.wait_timeout(ended, interval);
             let (next, result) = waited.unwrap_or_else(PoisonError::into_inner);
             ended = next;
             if !*ended && result.timed_out() {
-                shown = true;
+                has_printed = true;
                 let line = self.line();
                 // Progress output is best effort.
-                let _ = if terminal {
+                let _ = if is_terminal {
                     write!(stderr(), "\r\x1b[K{} {line}", self.bar())
                 } else {
                     writeln!(stderr(), "{line}")
                 };
             }
         }
-        if shown && terminal {
+        if has_printed && is_terminal {
             let _ = write!(stderr(), "\r\x1b[K");
         }
     }

@@ -48,48 +48,49 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
     let output = args.output.as_path();
     let description =
         Description::new(plan.application.clone(), plan.tasks.clone(), plan.reduces, output);
-    let named = || format!("the output {}", output.display());
-    let description = description.named(plan.names).fenced().with_context(named)?;
-    let asked = Arc::new(Notify::new());
-    let notify = Arc::clone(&asked);
+    let context = || format!("the output {}", output.display());
+    let description = description.named(plan.names).fenced().with_context(context)?;
+    let cancel_requested = Arc::new(Notify::new());
+    let notify = Arc::clone(&cancel_requested);
     let interrupt = Interrupt::listen(GRACE, move || notify.notify_one())?;
-    let done = runtime.block_on(async {
+    let result = runtime.block_on(async {
         match &args.coordinator {
             Some(url) => {
                 let security = args.access.client()?;
-                let noted = |job| match &plan.claim {
-                    Some(claim) => claim.note(url, job),
+                let on_submitted = |job| match &plan.claim {
+                    Some(lock) => lock.note(url, job),
                     None => Ok(()),
                 };
-                submit_and_wait(args, &description, url, &security, &asked, noted).await
+                submit_and_wait(args, &description, url, &security, &cancel_requested, on_submitted)
+                    .await
             }
-            None => in_processes(args, &description, &asked).await,
+            None => in_processes(args, &description, &cancel_requested).await,
         }
     });
-    let done = match interrupt.caught() {
+    let result = match interrupt.caught() {
         Some(interrupted) => {
-            let ended = anyhow::Error::from(interrupted);
-            Err(match done {
-                Ok(_) => ended,
-                Err(error) => ended.context(error.to_string()),
+            let cause = anyhow::Error::from(interrupted);
+            Err(match result {
+                Ok(_) => cause,
+                Err(error) => cause.context(error.to_string()),
             })
         }
-        None => done,
+        None => result,
     };
-    let ended = description.destination()?.end(plan.outputs()).with_context(named);
+    let cleanup = description.destination()?.end(plan.outputs()).with_context(context);
     // Abandoned reduce attempts may have left temporary files.
     if !is_url {
         let _ = retire(&output.join("_work"));
     }
-    let done = done.and_then(|status| {
+    let result = result.and_then(|status| {
         if status.state == 1 && !is_url {
             check_outputs(output, plan)?;
         }
         Ok(status)
     });
-    let status = match done {
+    let status = match result {
         Ok(status) if status.state == 1 => {
-            ended?;
+            cleanup?;
             plan.complete()?;
             status
         }
@@ -121,11 +122,11 @@ pub(super) fn run(args: &RunArgs, plan: &Plan, start: Instant) -> Result<()> {
 /// Checks that the output files are visible to this process. Workers on other machines may have
 /// written to an unshared directory with the same path.
 fn check_outputs(output: &Path, plan: &Plan) -> Result<()> {
-    let begun = Instant::now();
+    let start = Instant::now();
     for name in (0..plan.outputs()).map(|number| plan.names.of(number)) {
         while !output.join(&name).is_file() {
             // Network file systems can take a while to show new files.
-            if begun.elapsed() > VISIBILITY_TIMEOUT {
+            if start.elapsed() > VISIBILITY_TIMEOUT {
                 bail!(
                     "the workers wrote {name}, but it is not in {}\nhint: the output directory \
                      must be shared by all machines",
@@ -152,10 +153,10 @@ impl Drop for Process {
 async fn in_processes(
     args: &RunArgs,
     description: &Description,
-    asked: &Notify,
+    cancel_requested: &Notify,
 ) -> Result<JobStatus> {
     let work = work_folder(args);
-    let made = !work.is_dir();
+    let created = !work.is_dir();
     let config = CoordinatorConfig {
         directory: None,
         listen: ([127, 0, 0, 1], 0).into(),
@@ -172,22 +173,23 @@ async fn in_processes(
         .collect();
     let processes = processes?;
     let security = Security::default();
-    let done = submit_and_wait(args, description, &url, &security, asked, |_| Ok(())).await;
+    let result =
+        submit_and_wait(args, description, &url, &security, cancel_requested, |_| Ok(())).await;
     drop(processes);
-    if made && !args.keep_work {
+    if created && !args.keep_work {
         let _ = fs::remove_dir_all(&work);
     }
-    done
+    result
 }
 
-fn worker(url: &str, folder: &PathBuf, args: &RunArgs) -> Result<Process> {
+fn worker(url: &str, dir: &PathBuf, args: &RunArgs) -> Result<Process> {
     let binary = std::env::current_exe().context("cannot locate the kontiki executable")?;
     let memory = args.memory.to_string();
     let config =
         args.store.config.iter().flat_map(|config| ["--config".as_ref(), config.as_os_str()]);
     let child = Command::new(binary)
         .args(["mr", "worker", "--coordinator", url, "--memory", &memory, "--dir"])
-        .arg(folder)
+        .arg(dir)
         .args(config)
         .envs(args.access.for_children())
         .args(["--parent", &std::process::id().to_string()])
@@ -198,15 +200,15 @@ fn worker(url: &str, folder: &PathBuf, args: &RunArgs) -> Result<Process> {
     Ok(Process(child))
 }
 
-/// Submits the job, passes its id to `noted`, and waits for it. Cancels the job when `asked` is
-/// notified.
+/// Submits the job, passes its id to `on_submitted`, and waits for it. Cancels the job when
+/// `cancel_requested` is notified.
 async fn submit_and_wait(
     args: &RunArgs,
     description: &Description,
     url: &str,
     security: &Security,
-    asked: &Notify,
-    noted: impl FnOnce(u64) -> std::io::Result<()>,
+    cancel_requested: &Notify,
+    on_submitted: impl FnOnce(u64) -> std::io::Result<()>,
 ) -> Result<JobStatus> {
     let client = Client::with(url, security)?;
     let name = args.app.map_or_else(|| "streaming".to_owned(), |app| format!("{app:?}"));
@@ -217,21 +219,21 @@ async fn submit_and_wait(
         patience: RECONNECT_TIMEOUT,
     };
     let mut submitted = std::pin::pin!(client.submit(description, &options));
-    let (job, is_wanted) = tokio::select! {
+    let (job, keep_running) = tokio::select! {
         job = &mut submitted => (job?, true),
         // The submission may have arrived, and cancelling the job needs its id.
-        () = asked.notified() => (timeout(CANCEL_TIMEOUT, submitted).await.context(CANCEL_UNCONFIRMED)??, false),
+        () = cancel_requested.notified() => (timeout(CANCEL_TIMEOUT, submitted).await.context(CANCEL_UNCONFIRMED)??, false),
     };
-    if is_wanted {
-        noted(job).context("cannot write to the output directory")?;
+    if keep_running {
+        on_submitted(job).context("cannot write to the output directory")?;
         let total: u64 = description.maps.iter().map(MapTask::bytes).sum();
         tokio::select! {
             status = wait(&client, job, args.quiet, total) => return status,
-            () = asked.notified() => {}
+            () = cancel_requested.notified() => {}
         }
     }
     match timeout(CANCEL_TIMEOUT, client.cancel(job)).await {
-        Ok(ended) => ended.map_err(anyhow::Error::from),
+        Ok(cancelled) => cancelled.map_err(anyhow::Error::from),
         Err(_) => bail!("{CANCEL_UNCONFIRMED}"),
     }
 }
@@ -239,7 +241,7 @@ async fn submit_and_wait(
 /// Cancels the job of a killed run, so that a new run can reuse its output directory. Returns
 /// whether that job had already succeeded.
 pub(super) fn end_abandoned(args: &RunArgs, url: &str, job: u64) -> Result<bool> {
-    let ended = async {
+    let cancelled = async {
         let client = Client::with(url, &args.access.client()?)?;
         match client.cancel(job).await {
             Ok(status) => Ok(status.state == 1),
@@ -247,7 +249,7 @@ pub(super) fn end_abandoned(args: &RunArgs, url: &str, job: u64) -> Result<bool>
             Err(error) => Err(anyhow!(error)),
         }
     };
-    runtime()?.block_on(ended).with_context(|| {
+    runtime()?.block_on(cancelled).with_context(|| {
         format!(
             "the job of a killed run may still be writing to {}\nhint: choose another output, or \
              empty this one",
@@ -257,13 +259,13 @@ pub(super) fn end_abandoned(args: &RunArgs, url: &str, job: u64) -> Result<bool>
 }
 
 async fn wait(client: &Client, job: u64, quiet: bool, total: u64) -> Result<JobStatus> {
-    let terminal = stderr().is_terminal();
+    let is_terminal = stderr().is_terminal();
     let mut unreachable_since = None;
-    let mut said = String::new();
+    let mut last_line = String::new();
     loop {
         match client.wait(job, POLL_INTERVAL).await {
             Ok(status) if status.state != 0 => {
-                if terminal && !said.is_empty() {
+                if is_terminal && !last_line.is_empty() {
                     let _ = write!(stderr(), "\r\x1b[K");
                 }
                 return Ok(status);
@@ -271,14 +273,14 @@ async fn wait(client: &Client, job: u64, quiet: bool, total: u64) -> Result<JobS
             Ok(status) => {
                 unreachable_since = None;
                 let line = progress(&status, total);
-                if !quiet && line != said {
+                if !quiet && line != last_line {
                     // Progress output is best effort.
-                    let _ = if terminal {
+                    let _ = if is_terminal {
                         write!(stderr(), "\r\x1b[K{line}")
                     } else {
                         writeln!(stderr(), "{line}")
                     };
-                    said = line;
+                    last_line = line;
                 }
             }
             Err(error @ ClientError::Unreachable { .. }) => {
@@ -307,8 +309,8 @@ fn progress(status: &JobStatus, input_bytes: u64) -> String {
 
 fn ours(status: &JobStatus, name: &str) -> i64 {
     let mut counters = status.counters.iter();
-    let found = counters.find(|counter| counter.group == "kontiki" && counter.name == name);
-    found.map_or(0, |counter| counter.sum)
+    let matching = counters.find(|counter| counter.group == "kontiki" && counter.name == name);
+    matching.map_or(0, |counter| counter.sum)
 }
 
 fn sentence(status: &JobStatus, start: Instant) -> String {

@@ -19,8 +19,8 @@ pub(super) fn users(summary: &Summary) -> impl Iterator<Item = (&str, &str, i64)
 }
 
 /// Prints a hint if no mapper output line contained the separator, which suggests a forgotten tab.
-pub(super) fn hint_at_separator(uncut: i64, emitted: i64) {
-    if uncut > 0 && uncut == emitted {
+pub(super) fn hint_at_separator(unsplit: i64, emitted: i64) {
+    if unsplit > 0 && unsplit == emitted {
         eprintln!(
             "hint: no mapper output line contains a tab, so each whole line is a key: write KEY \
              TAB VALUE, or set the separator with --map-output-separator ' '"
@@ -29,7 +29,7 @@ pub(super) fn hint_at_separator(uncut: i64, emitted: i64) {
 }
 
 /// Returns a one-line summary of the job.
-pub(super) fn sentence(summary: &Summary, ran: RunTotals) -> String {
+pub(super) fn sentence(summary: &Summary, totals: RunTotals) -> String {
     let mut text = Vec::new();
     let map = &summary.map;
     let reduce = &summary.reduce;
@@ -37,9 +37,9 @@ pub(super) fn sentence(summary: &Summary, ran: RunTotals) -> String {
     let _ = write!(
         text,
         "{} maps, {} reduces in {:.2} s: {} bytes in {} lines; {} pairs emitted, {} shuffled in {} bytes",
-        ran.maps,
-        ran.reduces,
-        ran.seconds,
+        totals.maps,
+        totals.reduces,
+        totals.seconds,
         map.input_bytes,
         map.input_records,
         map.emitted,
@@ -59,15 +59,15 @@ pub(super) fn sentence(summary: &Summary, ran: RunTotals) -> String {
 }
 
 /// Returns the summary as JSON.
-pub(super) fn json(summary: &Summary, ran: RunTotals) -> serde_json::Value {
+pub(super) fn json(summary: &Summary, totals: RunTotals) -> serde_json::Value {
     let counters: Vec<serde_json::Value> = users(summary)
         .map(|(group, name, sum)| serde_json::json!({"group": group, "name": name, "sum": sum}))
         .collect();
     let (map, reduce) = (&summary.map, &summary.reduce);
     serde_json::json!({
-        "seconds": ran.seconds,
-        "maps": ran.maps,
-        "reduces": ran.reduces,
+        "seconds": totals.seconds,
+        "maps": totals.maps,
+        "reduces": totals.reduces,
         "map_attempts": summary.map_counts.started,
         "reduce_attempts": summary.reduce_counts.started,
         "failed_attempts": summary.map_counts.failed + summary.reduce_counts.failed,

@@ -36,28 +36,28 @@ pub(super) fn run(args: &RunArgs) -> Result<()> {
     let start = Instant::now();
     let mut plan = prepare(args)?;
     let program = Jobs::new().program(&plan.application)?;
-    let is_folder = !is_url(args.output.as_os_str().as_bytes());
-    let made = is_folder && make_output(&args.output)?;
-    if is_folder && plan.claim.is_none() {
+    let is_dir = !is_url(args.output.as_os_str().as_bytes());
+    let created = is_dir && make_output(&args.output)?;
+    if is_dir && plan.claim.is_none() {
         plan.claim = Claim::take(&args.output)?;
     }
-    let done = if args.sequential {
-        sequential(args, &plan, &*program, made)
+    let result = if args.sequential {
+        sequential(args, &plan, &*program, created)
     } else if args.processes || args.coordinator.is_some() {
         super::remote::run(args, &plan, start)
     } else {
         local(args, &plan, &program, start)
     };
-    if done.is_ok() && !args.quiet && !is_store(args.output.as_os_str().as_bytes()) {
+    if result.is_ok() && !args.quiet && !is_store(args.output.as_os_str().as_bytes()) {
         eprintln!("`kontiki mr cat {}` prints the output", args.output.display());
     }
     // Release the lock first, since its file is in the output directory.
     drop(plan);
-    if done.is_err() && made {
+    if result.is_err() && created {
         // Remove the directory that this run created, unless it has gained contents.
         let _ = fs::remove_dir(&args.output);
     }
-    done
+    result
 }
 
 /// Validates the arguments, inputs and output, and plans the tasks. No task runs before this
@@ -76,8 +76,8 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         }
         reduces = 1;
     }
-    let question = tables::question(args)?;
-    if question.is_some() {
+    let query = tables::question(args)?;
+    if query.is_some() {
         // Default to a single file, sorted by group.
         reduces = args.reduces.unwrap_or(1);
     }
@@ -106,11 +106,11 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         bail!("grep and sort output lines, not key/value pairs: use a directory as the output");
     }
     // The arguments are valid. Next, check the output and list the inputs.
-    let claim = check_output(args)?;
+    let lock = check_output(args)?;
     let inputs: Vec<&[u8]> = args.input.iter().map(|input| input.as_bytes()).collect();
     let mut files = list(&inputs)?;
     let reads_lines = args.mapper.is_some() && !args.streaming.raw_lines;
-    if args.encoding.is_some() || reads_lines || question.is_some() {
+    if args.encoding.is_some() || reads_lines || query.is_some() {
         read_old_text(&mut files, args.encoding.is_some())?;
     }
     args.front_end.as_ref().map_or(Ok(()), |job| job.check(&files))?;
@@ -124,8 +124,8 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
         );
     }
     let mut tasks = plan(&files, args.split_size);
-    let application = match &question {
-        Some(question) => tables::application(&args.table, question, &files, &mut tasks, reduces)?,
+    let application = match &query {
+        Some(query) => tables::application(&args.table, query, &files, &mut tasks, reduces)?,
         None => {
             match args.table.rows() {
                 Some(rows) => rows.plan(&files, &mut tasks)?,
@@ -137,7 +137,7 @@ fn prepare(args: &RunArgs) -> Result<Plan> {
     };
     let _views = store::keep(&tasks, true);
     let (names, output) = (args.output_names.into(), args.output.clone());
-    Ok(Plan { files, tasks, reduces, application, claim, names, output, _views })
+    Ok(Plan { files, tasks, reduces, application, claim: lock, names, output, _views })
 }
 
 /// Validates a streaming job's commands, and returns its number of reduce tasks.
@@ -197,17 +197,22 @@ fn commands(args: &RunArgs) -> Result<Commands> {
         }
         _ => Err(anyhow!("invalid --task-timeout {seconds}")),
     });
-    let logs = streaming.logs.as_ref().map(|folder| {
-        let folder = std::path::absolute(folder).context("--logs")?;
-        Ok((LOGS.to_owned(), folder.to_string_lossy().into_owned()))
+    let logs = streaming.logs.as_ref().map(|dir| {
+        let dir = std::path::absolute(dir).context("--logs")?;
+        Ok((LOGS.to_owned(), dir.to_string_lossy().into_owned()))
     });
-    let more = raw.into_iter().chain(order).chain(rows).chain(limit).chain(logs);
+    let extra_variables = raw.into_iter().chain(order).chain(rows).chain(limit).chain(logs);
     Ok(Commands {
         mapper: args.mapper.clone().unwrap_or_default(),
         combiner: args.combiner.clone(),
         reducer: args.reducer.clone().unwrap_or_default(),
         fields,
-        environment: streaming.cmdenv.iter().map(variable).chain(more).collect::<Result<_>>()?,
+        environment: streaming
+            .cmdenv
+            .iter()
+            .map(variable)
+            .chain(extra_variables)
+            .collect::<Result<_>>()?,
         partitioning: streaming.partitioner,
         files: ShippedFile::read(&streaming.files).map_err(|error| anyhow!(error))?,
     })
@@ -242,23 +247,23 @@ fn application(
 /// remote job went on to succeed, its output is a result, and is kept.
 fn check_output(args: &RunArgs) -> Result<Option<Claim>> {
     let output = args.output.as_path();
-    let named = || format!("the output {}", output.display());
-    let destination = Destination::of(output).with_context(named)?;
-    let is_folder = matches!(destination, Destination::Folder(_));
-    let mut claim = if is_folder { Claim::inherit(output)? } else { None };
-    let job = claim.as_ref().and_then(Claim::job);
+    let context = || format!("the output {}", output.display());
+    let destination = Destination::of(output).with_context(context)?;
+    let is_dir = matches!(destination, Destination::Folder(_));
+    let mut lock = if is_dir { Claim::inherit(output)? } else { None };
+    let job = lock.as_ref().and_then(Claim::job);
     if let Some((url, job)) = job
         && super::remote::end_abandoned(args, &url, job)?
     {
         output_lock::retire(&output.join("_work"))?;
-        claim = None;
+        lock = None;
     }
-    if let Some(claim) = &claim {
-        claim.clear()?;
+    if let Some(lock) = &lock {
+        lock.clear()?;
     }
-    let is_empty = match &claim {
-        Some(claim) => claim.is_alone().with_context(named)?,
-        None => destination.is_empty().with_context(named)?,
+    let is_empty = match &lock {
+        Some(lock) => lock.is_alone().with_context(context)?,
+        None => destination.is_empty().with_context(context)?,
     };
     if !is_empty {
         bail!(
@@ -266,7 +271,7 @@ fn check_output(args: &RunArgs) -> Result<Option<Claim>> {
             output.display()
         );
     }
-    Ok(claim)
+    Ok(lock)
 }
 
 /// Creates the output directory durably. Returns `false` if it already existed.
@@ -274,12 +279,12 @@ fn make_output(output: &Path) -> Result<bool> {
     if output.is_dir() {
         return Ok(false);
     }
-    let made = make_folder(output);
-    made.with_context(|| format!("cannot create the output directory {}", output.display()))?;
+    let result = make_folder(output);
+    result.with_context(|| format!("cannot create the output directory {}", output.display()))?;
     Ok(true)
 }
 
-fn sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, made: bool) -> Result<()> {
+fn sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, created: bool) -> Result<()> {
     if is_url(args.output.as_os_str().as_bytes()) {
         bail!("--sequential can only write to a directory, not to {}", args.output.display());
     }
@@ -288,34 +293,35 @@ fn sequential(args: &RunArgs, plan: &Plan, program: &dyn Program, made: bool) ->
     let _interrupt = Interrupt::listen(Duration::ZERO, move || {
         let _ = output_lock::clear(&output);
         output_lock::release(&output);
-        if made {
+        if created {
             let _ = fs::remove_dir(&output);
         }
     })?;
     let temporary = args.output.join("_sequential");
-    let done = if plan.reduces == 0 {
+    let result = if plan.reduces == 0 {
         program.sequential_maps(&plan.files, &temporary)
     } else {
         program.sequential(&plan.files, &temporary)
     };
-    let named = done.map_err(anyhow::Error::from).and_then(|()| {
+    let committed = result.map_err(anyhow::Error::from).and_then(|()| {
         fs::File::open(&temporary)?.sync_all()?;
         commit(&temporary, &args.output, 0).context("cannot commit the output")
     });
-    if named.is_err() {
+    if committed.is_err() {
         // Remove the partial file. If that fails, its name still marks it as temporary.
         let _ = fs::remove_file(&temporary);
     }
-    named?;
+    committed?;
     plan.complete()
 }
 
 fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant) -> Result<()> {
     let work = work_folder(args);
-    let made_work = !work.is_dir();
+    let created_work_dir = !work.is_dir();
     // Intermediate data may be in the shared temporary directory, so only the owner gets access.
-    let made = work.parent().map_or(Ok(()), fs::create_dir_all);
-    made.and_then(|()| fs::DirBuilder::new().recursive(true).mode(0o700).create(&work))
+    let result = work.parent().map_or(Ok(()), fs::create_dir_all);
+    result
+        .and_then(|()| fs::DirBuilder::new().recursive(true).mode(0o700).create(&work))
         .with_context(|| format!("cannot create {}", work.display()))?;
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u32);
     let job = LocalJob {
@@ -333,23 +339,23 @@ fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant
     let cancelled = Arc::clone(&progress);
     let interrupt = Interrupt::listen(GRACE, move || cancelled.cancelled.store(true, Relaxed))?;
     let reporter = Reporter::new(&progress, plan.tasks.len() as u64, plan.reduces, total);
-    let done = std::thread::scope(|scope| {
+    let outcome = std::thread::scope(|scope| {
         if !args.quiet {
             scope.spawn(|| reporter.report());
         }
-        let done = local::run_named(&job, plan.names, &progress);
+        let outcome = local::run_named(&job, plan.names, &progress);
         reporter.end();
-        done
+        outcome
     });
-    let done = done.map_err(anyhow::Error::from).and_then(|summary| {
+    let outcome = outcome.map_err(anyhow::Error::from).and_then(|summary| {
         keep_skipped(&summary, &Destination::of(&args.output)?)?;
         plan.complete()?;
         Ok(summary)
     });
     if !args.keep_work {
-        clear(&work, made_work);
+        clear(&work, created_work_dir);
     }
-    let summary = match done {
+    let summary = match outcome {
         Ok(summary) => summary,
         Err(error) => {
             Destination::of(&args.output)?.remove_named(plan.outputs(), plan.names);
@@ -360,16 +366,16 @@ fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant
         job.report_stats(JobStats::Local(&summary));
     }
     let (maps, reduces) = (plan.tasks.len(), plan.reduces);
-    let ran = RunTotals { maps, reduces, seconds: start.elapsed().as_secs_f64() };
+    let totals = RunTotals { maps, reduces, seconds: start.elapsed().as_secs_f64() };
     if !args.quiet {
-        eprintln!("{}", sentence(&summary, ran));
+        eprintln!("{}", sentence(&summary, totals));
         for (group, name, sum) in users(&summary) {
             eprintln!("counter {group} {name} {sum}");
         }
         hint_at_separator(summary.counters.get(OURS, UNCUT), summary.map.emitted as i64);
     }
     if args.json {
-        println!("{}", json(&summary, ran));
+        println!("{}", json(&summary, totals));
     }
     Ok(())
 }
@@ -378,8 +384,8 @@ fn local(args: &RunArgs, plan: &Plan, program: &Arc<dyn Program>, start: Instant
 fn keep_skipped(summary: &Summary, destination: &Destination) -> Result<()> {
     for file in &summary.skipped {
         if let Some(name) = file.file_name() {
-            let kept = destination.add(file, &name.to_string_lossy());
-            kept.with_context(|| format!("cannot keep {}", file.display()))?;
+            let added = destination.add(file, &name.to_string_lossy());
+            added.with_context(|| format!("cannot keep {}", file.display()))?;
         }
     }
     Ok(())
@@ -387,8 +393,8 @@ fn keep_skipped(summary: &Summary, destination: &Destination) -> Result<()> {
 
 /// Removes this job's files from the work directory, and the directory itself if this run created
 /// it.
-fn clear(work: &PathBuf, made: bool) {
-    if made {
+fn clear(work: &PathBuf, created: bool) {
+    if created {
         // Best effort: leftovers do not affect the output.
         let _ = local::clear(work);
         return;
@@ -401,7 +407,7 @@ fn clear(work: &PathBuf, made: bool) {
             let _ = fs::remove_dir_all(entry.path());
         } else if ["map-", "reduce-", "combine-", "skipped-"]
             .iter()
-            .any(|ours| name.starts_with(ours))
+            .any(|prefix| name.starts_with(prefix))
         {
             let _ = fs::remove_file(entry.path());
         }

@@ -130,10 +130,10 @@ pub(super) fn question(args: &RunArgs) -> Result<Option<Question>> {
 /// Inspects the files, and plans the job for an aggregation query.
 pub(super) fn application(
     args: &TableArgs,
-    question: &Question,
+    query: &Question,
     files: &[InputFile],
     tasks: &mut [MapTask],
     reduces: u32,
 ) -> Result<Application> {
-    Ok(Application::Table(Box::new(Answer::plan(question, &args.hints(), files, tasks, reduces)?)))
+    Ok(Application::Table(Box::new(Answer::plan(query, &args.hints(), files, tasks, reduces)?)))
 }

@@ -32,15 +32,15 @@ impl PeerService {
 
     /// Returns whether the peer was removed from this cluster.
     fn is_gone(&self, hello: &PeerHello) -> bool {
-        let gone = self.0.gone.read().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let removed = self.0.gone.read().unwrap_or_else(std::sync::PoisonError::into_inner);
         hello.cluster_id == self.0.local.cluster.0
-            && gone.contains(&(NodeId(hello.node), Incarnation(hello.incarnation)))
+            && removed.contains(&(NodeId(hello.node), Incarnation(hello.incarnation)))
     }
 
-    fn report_refusal(&self, from: NodeId, why: &str) {
-        let should_report = lock(&self.0.refusals).should_report(from, why, Instant::now());
+    fn report_refusal(&self, from: NodeId, reason: &str) {
+        let should_report = lock(&self.0.refusals).should_report(from, reason, Instant::now());
         if should_report {
-            (self.0.on_event)(PeerEvent::Refused(from, why.to_owned()));
+            (self.0.on_event)(PeerEvent::Refused(from, reason.to_owned()));
         }
     }
 
@@ -105,13 +105,13 @@ impl Peer for PeerService {
         };
         let from = NodeId(hello.node);
         if self.is_gone(&hello) {
-            let why = format!("node {from} was removed from the cluster");
-            self.report_refusal(from, &why);
-            return Err(Status::permission_denied(why));
+            let reason = format!("node {from} was removed from the cluster");
+            self.report_refusal(from, &reason);
+            return Err(Status::permission_denied(reason));
         }
-        if let Err(why) = self.check(&hello) {
-            self.report_refusal(from, &why);
-            return Err(Status::failed_precondition(why));
+        if let Err(reason) = self.check(&hello) {
+            self.report_refusal(from, &reason);
+            return Err(Status::failed_precondition(reason));
         }
         // Supersede any older connection from the same node.
         let newest = Arc::clone(lock(&self.0.inbound).entry(from).or_default());
@@ -155,8 +155,8 @@ impl Stream for Inbound {
                 None => return Poll::Ready(None),
             };
             if self.newest.load(Ordering::Acquire) != self.number {
-                let why = "superseded by a newer connection from the same node";
-                return Poll::Ready(Some(Err(Status::aborted(why))));
+                let reason = "superseded by a newer connection from the same node";
+                return Poll::Ready(Some(Err(Status::aborted(reason))));
             }
             // Copy the payload, because log entries are long-lived. A slice would pin the
             // connection's whole receive buffer, and force a new allocation for each frame.

@@ -42,14 +42,14 @@ impl Link {
         address: &str,
     ) -> Arc<Self> {
         let queue = Arc::new(Queue::new(&shared.config));
-        let caller = Outgoing {
+        let outgoing = Outgoing {
             shared: Arc::clone(shared),
             peer: node,
             incarnation,
             address: address.to_owned(),
             queue: Arc::clone(&queue),
         };
-        let task = shared.runtime.spawn(caller.run()).abort_handle();
+        let task = shared.runtime.spawn(outgoing.run()).abort_handle();
         Arc::new(Self {
             incarnation,
             address: address.to_owned(),
@@ -103,40 +103,40 @@ struct Outgoing {
 impl Outgoing {
     async fn run(self) {
         let config = &self.shared.config;
-        let mut pause = BACKOFF_MIN;
+        let mut backoff = BACKOFF_MIN;
         let mut refusal = None;
         let mut reported = false;
         loop {
-            let lost = match self.open().await {
+            let down = match self.open().await {
                 Ok(welcomes) => {
-                    pause = BACKOFF_MIN;
+                    backoff = BACKOFF_MIN;
                     refusal = None;
                     reported = false;
                     self.queue.connected();
                     self.report(PeerEvent::Connected(self.peer));
                     ended(welcomes).await
                 }
-                Err(lost) => lost,
+                Err(down) => down,
             };
             self.queue.disconnected();
-            match lost {
-                LinkDown::Removed(why) => {
-                    self.report(PeerEvent::RemovedBy(self.peer, why));
+            match down {
+                LinkDown::Removed(reason) => {
+                    self.report(PeerEvent::RemovedBy(self.peer, reason));
                     return;
                 }
-                LinkDown::Refused(why) => {
-                    if refusal.as_ref() != Some(&why) {
-                        self.report(PeerEvent::RefusedBy(self.peer, why.clone()));
-                        refusal = Some(why);
+                LinkDown::Refused(reason) => {
+                    if refusal.as_ref() != Some(&reason) {
+                        self.report(PeerEvent::RefusedBy(self.peer, reason.clone()));
+                        refusal = Some(reason);
                     }
                     sleep(REFUSED_PAUSE).await;
                 }
-                LinkDown::Broken(why) => {
+                LinkDown::Broken(reason) => {
                     if !std::mem::replace(&mut reported, true) {
-                        self.report(PeerEvent::Disconnected(self.peer, why));
+                        self.report(PeerEvent::Disconnected(self.peer, reason));
                     }
-                    sleep(pause).await;
-                    pause = (pause * 2).min(config.backoff_max.max(BACKOFF_MIN));
+                    sleep(backoff).await;
+                    backoff = (backoff * 2).min(config.backoff_max.max(BACKOFF_MIN));
                 }
             }
         }
@@ -164,8 +164,8 @@ impl Outgoing {
         let channel = InterceptedService::new(channel, Token::new(security.secret.as_ref()));
         let mut client = PeerClient::new(channel).max_encoding_message_size(config.frame_bytes_max);
         let frames = self.queue.connection(self.hello(&self.shared.local));
-        let answer = client.exchange(frames).await.map_err(|status| lost(&status))?;
-        let mut welcomes = answer.into_inner();
+        let response = client.exchange(frames).await.map_err(|status| lost(&status))?;
+        let mut welcomes = response.into_inner();
         match welcomes.message().await {
             Ok(Some(_)) => Ok(welcomes),
             Ok(None) => Err(LinkDown::Broken("closed by the peer".to_owned())),

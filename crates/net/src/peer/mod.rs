@@ -196,9 +196,9 @@ impl PeerTransport {
 
     /// Sets the list of removed nodes, whose new connections are rejected. Existing connections
     /// stay open.
-    pub fn refuse(&self, gone: impl IntoIterator<Item = (NodeId, Incarnation)>) {
-        let gone = gone.into_iter().collect();
-        *self.0.gone.write().unwrap_or_else(PoisonError::into_inner) = gone;
+    pub fn refuse(&self, removed: impl IntoIterator<Item = (NodeId, Incarnation)>) {
+        let removed = removed.into_iter().collect();
+        *self.0.gone.write().unwrap_or_else(PoisonError::into_inner) = removed;
     }
 
     /// Removes a peer and drops its queued frames.

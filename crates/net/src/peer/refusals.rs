@@ -20,9 +20,9 @@ pub(super) struct Refusals(BTreeMap<(NodeId, String), Instant>);
 
 impl Refusals {
     /// Records a rejection, and returns whether to report it.
-    pub(super) fn should_report(&mut self, node: NodeId, why: &str, now: Instant) -> bool {
-        self.0.retain(|_, told| now.duration_since(*told) < REPORT_INTERVAL);
-        let refusal = (node, why.to_owned());
+    pub(super) fn should_report(&mut self, node: NodeId, reason: &str, now: Instant) -> bool {
+        self.0.retain(|_, reported_at| now.duration_since(*reported_at) < REPORT_INTERVAL);
+        let refusal = (node, reason.to_owned());
         if self.0.len() >= KEPT_MAX || self.0.contains_key(&refusal) {
             return false;
         }
@@ -43,10 +43,10 @@ mod tests {
     const ONE: NodeId = NodeId(1);
 
     #[test]
-    fn a_refusal_is_told_once_in_a_while() {
-        let (mut refusals, begun) = (Refusals::default(), Instant::now());
-        let after = |seconds| begun + Duration::from_secs(seconds);
-        assert!(refusals.should_report(ONE, "another directory", begun));
+    fn reports_are_rate_limited() {
+        let (mut refusals, start) = (Refusals::default(), Instant::now());
+        let after = |seconds| start + Duration::from_secs(seconds);
+        assert!(refusals.should_report(ONE, "another directory", start));
         assert!(!refusals.should_report(ONE, "another directory", after(9)));
         assert!(refusals.should_report(ONE, "another cluster", after(9)));
         assert!(refusals.should_report(NodeId(2), "another directory", after(9)));
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_taken_in_between_is_news_again() {
+    fn accept_resets_rate_limit() {
         let (mut refusals, now) = (Refusals::default(), Instant::now());
         assert!(refusals.should_report(ONE, "another directory", now));
         refusals.accepted(ONE);
@@ -63,11 +63,11 @@ mod tests {
     }
 
     #[test]
-    fn no_number_of_callers_fills_the_memory_or_the_log() {
+    fn tracked_rejections_are_bounded() {
         let (mut refusals, now) = (Refusals::default(), Instant::now());
-        let told =
+        let reported =
             (0..1000).filter(|node| refusals.should_report(NodeId(*node), "unknown", now)).count();
-        assert_eq!((told, refusals.0.len()), (KEPT_MAX, KEPT_MAX));
+        assert_eq!((reported, refusals.0.len()), (KEPT_MAX, KEPT_MAX));
         assert!(refusals.should_report(ONE, "unknown", now + REPORT_INTERVAL));
     }
 }

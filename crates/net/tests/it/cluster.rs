@@ -69,15 +69,15 @@ impl Node {
         };
         let listener = TcpListener::bind(&setup.address).expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
-        let (to_frames, frames) = unbounded_channel();
-        let (to_events, events): (UnboundedSender<PeerEvent>, _) = unbounded_channel();
+        let (frame_sender, frames) = unbounded_channel();
+        let (event_sender, events): (UnboundedSender<PeerEvent>, _) = unbounded_channel();
         let transport = PeerTransport::new(
             local,
             &setup.security,
             setup.config,
             Handle::current(),
-            move |from, frame| drop(to_frames.send((from, frame))),
-            move |event| drop(to_events.send(event)),
+            move |from, frame| drop(frame_sender.send((from, frame))),
+            move |event| drop(event_sender.send(event)),
         )
         .expect("usable security");
         let (stop, stopped) = oneshot::channel::<()>();
@@ -87,7 +87,7 @@ impl Node {
             let (security, limits) = (&setup.security, &setup.limits);
             serve(listener, OneKey, OneKey, &peers, security, limits, stopped)
                 .await
-                .expect("serves until stopped");
+                .expect("server runs until stopped");
         });
         Self { address, transport, frames, events, stop: Some(stop), serving }
     }
@@ -116,6 +116,6 @@ impl Node {
     pub async fn stop(mut self) {
         self.transport.shutdown();
         drop(self.stop.take());
-        timeout(PATIENCE, self.serving).await.expect("ends in time").expect("no panic");
+        timeout(PATIENCE, self.serving).await.expect("stops in time").expect("no panic");
     }
 }

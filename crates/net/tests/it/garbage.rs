@@ -13,12 +13,12 @@ use crate::cluster::{Node, PATIENCE, Setup};
 
 async fn still_serves(node: &Node) {
     let channel = connect(&node.address, None, None, PATIENCE).await.expect("reachable");
-    let answer = KvClient::new(channel).get(GetRequest { key: "k".into() }).await;
-    assert_eq!(answer.expect("served").into_inner().value, "v");
+    let response = KvClient::new(channel).get(GetRequest { key: "k".into() }).await;
+    assert_eq!(response.expect("served").into_inner().value, "v");
 }
 
 #[tokio::test]
-async fn a_connection_that_says_nothing_is_dropped() {
+async fn closes_silent_connection() {
     let limits = Limits { first_bytes_timeout: Duration::from_millis(200), ..Limits::default() };
     let node = Node::with(1, Setup { limits, ..Setup::default() });
     for opening in [&b""[..], b"PRI * HTTP/2.0"] {
@@ -31,7 +31,7 @@ async fn a_connection_that_says_nothing_is_dropped() {
 }
 
 #[tokio::test]
-async fn a_caller_that_stops_answering_is_dropped() {
+async fn closes_connection_that_ignores_pings() {
     let limits = Limits {
         keepalive_interval: Duration::from_millis(100),
         keepalive_timeout: Duration::from_millis(100),
@@ -49,7 +49,7 @@ async fn a_caller_that_stops_answering_is_dropped() {
 }
 
 #[tokio::test]
-async fn connections_beyond_the_limit_are_closed_and_their_places_come_back() {
+async fn enforces_connection_limit() {
     let limits = Limits { connections_max: 2, ..Limits::default() };
     let node = Node::with(1, Setup { limits, ..Setup::default() });
     let call = async || -> Option<KvClient<_>> {
@@ -58,27 +58,27 @@ async fn connections_beyond_the_limit_are_closed_and_their_places_come_back() {
         client.get(GetRequest { key: "k".into() }).await.ok()?;
         Some(client)
     };
-    let held = [call().await.expect("a place"), call().await.expect("a place")];
+    let clients = [call().await.expect("below the limit"), call().await.expect("below the limit")];
     let mut third = TcpStream::connect(&node.address).await.expect("reachable");
     let read = timeout(PATIENCE, third.read_to_end(&mut Vec::new())).await.expect("closed");
     assert_eq!(read.unwrap_or(0), 0);
-    drop(held);
+    drop(clients);
     let start = Instant::now();
     while call().await.is_none() {
-        assert!(start.elapsed() < PATIENCE, "the places did not come back");
+        assert!(start.elapsed() < PATIENCE, "permits were not released");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test]
-async fn connections_that_say_nothing_keep_nobody_out() {
+async fn silent_connections_do_not_block_clients() {
     let limits = Limits { connections_max: 3, ..Limits::default() };
     let node = Node::with(1, Setup { limits, ..Setup::default() });
     let mut silent = Vec::new();
     for _ in 0..20 {
         silent.push(TcpStream::connect(&node.address).await.expect("reachable"));
     }
-    let channel = connect(&node.address, None, None, PATIENCE).await.expect("a place");
+    let channel = connect(&node.address, None, None, PATIENCE).await.expect("below the limit");
     let get = KvClient::new(channel).get(GetRequest { key: "k".into() }).await;
     assert!(get.is_ok(), "{get:?}");
     // The server may have sent its preface before closing.
@@ -87,7 +87,7 @@ async fn connections_that_say_nothing_keep_nobody_out() {
 }
 
 #[tokio::test]
-async fn garbage_hurts_nobody_else() {
+async fn survives_garbage_input() {
     let node = Node::start(1);
     let mut random = 0x9e37_79b9_7f4a_7c15_u64;
     let mut next = || {

@@ -21,18 +21,18 @@ async fn pair() -> (Node, Node) {
     (first, second)
 }
 
-fn stats(node: &Node, of: u64) -> PeerStats {
+fn stats(node: &Node, peer: u64) -> PeerStats {
     let stats = node.transport.stats();
-    stats.into_iter().find(|(node, _)| node.0 == of).expect("a peer").1
+    stats.into_iter().find(|(node, _)| node.0 == peer).expect("a peer").1
 }
 
 #[tokio::test]
-async fn frames_arrive_whole_and_in_order_both_ways() {
+async fn delivers_frames_in_order() {
     let (mut first, mut second) = pair().await;
     for number in 0..1000u32 {
         let frame = Bytes::copy_from_slice(&number.to_le_bytes());
-        first.transport.send(NodeId(2), frame.clone()).expect("room");
-        second.transport.send(NodeId(1), frame).expect("room");
+        first.transport.send(NodeId(2), frame.clone()).expect("queue has space");
+        second.transport.send(NodeId(1), frame).expect("queue has space");
     }
     for number in 0..1000u32 {
         let expected = Bytes::copy_from_slice(&number.to_le_bytes());
@@ -44,11 +44,11 @@ async fn frames_arrive_whole_and_in_order_both_ways() {
 }
 
 #[tokio::test]
-async fn an_empty_frame_and_the_largest_arrive() {
+async fn delivers_empty_and_maximum_size_frames() {
     let (first, mut second) = pair().await;
     let largest = Bytes::from(vec![3; first.transport.config().frame_bytes_max - 16]);
     for frame in [Bytes::new(), largest.clone(), Bytes::new()] {
-        first.transport.send(NodeId(2), frame).expect("room");
+        first.transport.send(NodeId(2), frame).expect("queue has space");
     }
     assert_eq!(second.frame().await.1.len(), 0);
     assert!(second.frame().await.1 == largest);
@@ -58,13 +58,13 @@ async fn an_empty_frame_and_the_largest_arrive() {
 }
 
 #[tokio::test]
-async fn what_finds_no_room_is_dropped_and_counted() {
+async fn full_queue_drops_and_counts_frames() {
     let config = PeerConfig { queue_frames_max: 2, queue_bytes_max: 100, ..PeerConfig::default() };
     let node = Node::with(1, Setup { config, ..Setup::default() });
     assert_eq!(node.transport.send(NodeId(2), Bytes::new()), Err(Dropped::UnknownPeer));
     // A listener that accepts nothing, so that the queue stays full.
-    let deaf = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = deaf.local_addr().expect("bound").to_string();
+    let unresponsive = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = unresponsive.local_addr().expect("bound").to_string();
     node.transport.set_peer(NodeId(2), Incarnation(2), &address);
     let send = |bytes| node.transport.send(NodeId(2), Bytes::from(vec![0; bytes]));
     assert_eq!(send(90), Ok(()));
@@ -76,7 +76,7 @@ async fn what_finds_no_room_is_dropped_and_counted() {
 }
 
 #[tokio::test]
-async fn a_restarted_peer_is_reached_at_once() {
+async fn reconnects_to_restarted_peer() {
     let (mut first, second) = pair().await;
     let address = second.address.clone();
     second.stop().await;
@@ -87,12 +87,12 @@ async fn a_restarted_peer_is_reached_at_once() {
     first.connected_to(2).await;
     // The backoff is at most 50 ms; the rest is slack for a busy machine.
     assert!(start.elapsed() < PATIENCE / 2, "{:?}", start.elapsed());
-    first.transport.send(NodeId(2), Bytes::from_static(b"again")).expect("room");
+    first.transport.send(NodeId(2), Bytes::from_static(b"again")).expect("queue has space");
     assert_eq!(second.frame().await, (NodeId(1), Bytes::from_static(b"again")));
 }
 
 #[tokio::test]
-async fn stopping_does_not_wait_for_the_peers() {
+async fn shutdown_does_not_wait_for_peers() {
     let (first, second) = pair().await;
     let start = Instant::now();
     // `second` keeps its connection to `first` open.
@@ -102,7 +102,7 @@ async fn stopping_does_not_wait_for_the_peers() {
 }
 
 #[tokio::test]
-async fn a_node_of_another_cluster_is_refused() {
+async fn rejects_other_cluster() {
     let other = Setup { cluster: ClusterId(0xbad), ..Setup::default() };
     let (mut first, mut second) = (Node::start(1), Node::with(2, other));
     first.transport.set_peer(NodeId(2), Incarnation(2), &second.address);
@@ -112,9 +112,9 @@ async fn a_node_of_another_cluster_is_refused() {
 }
 
 #[tokio::test]
-async fn a_node_with_another_directory_is_refused() {
-    let emptied = Setup { incarnation: 0x22, ..Setup::default() };
-    let (mut first, mut second) = (Node::start(1), Node::with(2, emptied));
+async fn rejects_other_incarnation() {
+    let reformatted = Setup { incarnation: 0x22, ..Setup::default() };
+    let (mut first, mut second) = (Node::start(1), Node::with(2, reformatted));
     first.transport.set_peer(NodeId(2), Incarnation(2), &second.address);
     assert_eq!(
         refused_by(&mut first).await,
@@ -133,7 +133,7 @@ async fn a_node_with_another_directory_is_refused() {
 }
 
 #[tokio::test]
-async fn another_version_is_refused_naming_both() {
+async fn rejects_other_protocol_version() {
     let node = Node::start(1);
     let hello = PeerHello { protocol_version: PROTOCOL_VERSION + 1, ..hello() };
     let status = exchange(&node, vec![Frame { hello: Some(hello), ..Frame::default() }]).await;
@@ -142,7 +142,7 @@ async fn another_version_is_refused_naming_both() {
 }
 
 #[tokio::test]
-async fn nothing_is_handed_over_before_a_greeting() {
+async fn requires_handshake_before_frames() {
     let mut node = Node::start(1);
     let frame = Frame { payload: Bytes::from_static(b"x"), hello: None };
     assert_eq!(exchange(&node, vec![frame]).await.code(), Code::InvalidArgument);
@@ -151,15 +151,15 @@ async fn nothing_is_handed_over_before_a_greeting() {
 }
 
 #[tokio::test]
-async fn of_two_connections_the_younger_counts() {
+async fn newer_connection_supersedes_older() {
     let mut node = Node::start(1);
-    let (old, mut old_answers) = open(&node).await;
-    let (young, _young_answers) = open(&node).await;
+    let (old, mut old_welcomes) = open(&node).await;
+    let (new, _new_welcomes) = open(&node).await;
     let frame = |text: &'static str| Frame { payload: Bytes::from(text), hello: None };
     old.send(frame("old")).await.expect("open");
-    let end = old_answers.message().await.expect_err("told to leave");
+    let end = old_welcomes.message().await.expect_err("superseded");
     assert_eq!(end.code(), Code::Aborted);
-    young.send(frame("young")).await.expect("open");
+    new.send(frame("young")).await.expect("open");
     assert_eq!(node.frame().await, (NodeId(2), Bytes::from_static(b"young")));
 }
 
@@ -183,23 +183,23 @@ async fn open(node: &Node) -> (tokio::sync::mpsc::Sender<Frame>, Answers) {
     sender.send(first).await.expect("open");
     let channel = connect(&node.address, None, None, PATIENCE).await.expect("reachable");
     let frames = tokio_stream::wrappers::ReceiverStream::new(receiver);
-    let answer = PeerClient::new(channel).exchange(frames).await.expect("admitted");
-    let mut answers = answer.into_inner();
-    let welcome = answers.message().await.expect("no error").expect("a welcome");
+    let response = PeerClient::new(channel).exchange(frames).await.expect("admitted");
+    let mut welcomes = response.into_inner();
+    let welcome = welcomes.message().await.expect("no error").expect("a welcome");
     assert_eq!((welcome.node, welcome.incarnation), (1, 1));
-    (sender, answers)
+    (sender, welcomes)
 }
 
 /// Sends `frames` and returns the expected rejection.
 async fn exchange(node: &Node, frames: Vec<Frame>) -> Status {
     let channel = connect(&node.address, None, None, PATIENCE).await.expect("reachable");
-    let answer = PeerClient::new(channel).exchange(tokio_stream::iter(frames)).await;
-    answer.expect_err("refused")
+    let response = PeerClient::new(channel).exchange(tokio_stream::iter(frames)).await;
+    response.expect_err("rejected")
 }
 
 async fn refused_by(node: &mut Node) -> String {
     node.event(|event| match event {
-        PeerEvent::RefusedBy(_, why) => Some(why.clone()),
+        PeerEvent::RefusedBy(_, reason) => Some(reason.clone()),
         _ => None,
     })
     .await
@@ -207,7 +207,7 @@ async fn refused_by(node: &mut Node) -> String {
 
 async fn refused(node: &mut Node) -> String {
     node.event(|event| match event {
-        PeerEvent::Refused(_, why) => Some(why.clone()),
+        PeerEvent::Refused(_, reason) => Some(reason.clone()),
         _ => None,
     })
     .await

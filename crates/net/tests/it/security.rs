@@ -27,23 +27,23 @@ async fn caller(node: &Node, token: Option<&str>) -> Authenticated {
 }
 
 #[tokio::test]
-async fn each_service_asks_for_its_token() {
+async fn each_service_requires_its_token() {
     let node = Node::with(1, guarded());
-    let (inner, outer) = (Some("inner \u{fffd}\n"), Some("outer"));
-    for (token, data, operation, inside) in [
+    let (secret, password) = (Some("inner \u{fffd}\n"), Some("outer"));
+    for (token, allows_kv, allows_admin, allows_peer) in [
         (None, false, false, false),
         (Some("wrong"), false, false, false),
-        (outer, true, true, false),
-        (inner, true, true, true),
+        (password, true, true, false),
+        (secret, true, true, true),
     ] {
         let channel = caller(&node, token).await;
         let get = KvClient::new(channel.clone()).get(GetRequest { key: "k".into() }).await;
-        assert_eq!(get.is_ok(), data, "{token:?}");
+        assert_eq!(get.is_ok(), allows_kv, "{token:?}");
         let mut admin = AdminClient::new(channel);
         let status = admin.cluster_status(ClusterStatusRequest {}).await;
-        assert_eq!(status.is_ok(), operation, "{token:?}");
+        assert_eq!(status.is_ok(), allows_admin, "{token:?}");
         let hello = admin.hello(HelloRequest::default()).await;
-        assert_eq!(hello.is_ok(), inside, "{token:?}");
+        assert_eq!(hello.is_ok(), allows_peer, "{token:?}");
         if let Err(status) = get {
             assert_eq!(status.code(), Code::Unauthenticated);
             let failure = Failure::from_status(&status).expect("a typed failure");
@@ -54,7 +54,7 @@ async fn each_service_asks_for_its_token() {
 }
 
 #[tokio::test]
-async fn peers_need_the_same_secret() {
+async fn peers_require_same_secret() {
     let mut second = Node::with(2, guarded());
     let mut same = Node::with(1, guarded());
     let mut none = Node::start(3);
@@ -62,27 +62,27 @@ async fn peers_need_the_same_secret() {
         node.transport.set_peer(NodeId(2), Incarnation(2), &second.address);
     }
     same.connected_to(2).await;
-    let why = none
+    let reason = none
         .event(|event| match event {
-            PeerEvent::RefusedBy(_, why) => Some(why.clone()),
+            PeerEvent::RefusedBy(_, reason) => Some(reason.clone()),
             _ => None,
         })
         .await;
-    assert!(why.contains("cluster secret"), "{why}");
-    same.transport.send(NodeId(2), Bytes::from_static(b"hi")).expect("room");
+    assert!(reason.contains("cluster secret"), "{reason}");
+    same.transport.send(NodeId(2), Bytes::from_static(b"hi")).expect("queue has space");
     assert_eq!(second.frame().await, (NodeId(1), Bytes::from_static(b"hi")));
 }
 
 #[tokio::test]
-async fn failures_cross_the_wire() {
+async fn typed_failure_reaches_client() {
     let node = Node::start(1);
     let mut client = KvClient::new(caller(&node, None).await);
-    let status = client.put_if_version(PutIfVersionRequest::default()).await.expect_err("refused");
+    let status = client.put_if_version(PutIfVersionRequest::default()).await.expect_err("rejected");
     assert_eq!(Failure::from_status(&status), Some(Failure::version_mismatch(3)));
 }
 
 #[tokio::test]
-async fn messages_have_a_limit() {
+async fn enforces_message_size_limit() {
     let limits = Limits { message_bytes_max: 1 << 20, ..Limits::default() };
     let node = Node::with(1, Setup { limits, ..Setup::default() });
     let mut client = KvClient::new(caller(&node, None).await);

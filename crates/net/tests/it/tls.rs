@@ -49,13 +49,13 @@ async fn dial(node: &Node, tls: &Tls) -> Result<Authenticated, ConnectError> {
 }
 
 #[tokio::test]
-async fn clients_and_peers_speak_tls() {
+async fn clients_and_peers_use_tls() {
     let authority = Authority::new();
     let mut first = Node::with(1, authority.node(true));
     let mut second = Node::with(2, authority.node(true));
     first.transport.set_peer(NodeId(2), Incarnation(2), &second.address);
     first.connected_to(2).await;
-    first.transport.send(NodeId(2), Bytes::from_static(b"hi")).expect("room");
+    first.transport.send(NodeId(2), Bytes::from_static(b"hi")).expect("queue has space");
     assert_eq!(second.frame().await, (NodeId(1), Bytes::from_static(b"hi")));
 
     // Data calls need no client certificate.
@@ -72,7 +72,7 @@ async fn clients_and_peers_speak_tls() {
 }
 
 #[tokio::test]
-async fn a_peer_without_certificate_is_refused() {
+async fn rejects_peer_with_untrusted_certificate() {
     let authority = Authority::new();
     let second = Node::with(2, authority.node(true));
     let mut setup = authority.node(false);
@@ -80,23 +80,23 @@ async fn a_peer_without_certificate_is_refused() {
         // A valid server certificate, but signed by another CA.
         tls.identity = Some(Authority::new().sign());
     }
-    let mut stranger = Node::with(1, setup);
-    stranger.transport.set_peer(NodeId(2), Incarnation(2), &second.address);
-    let event = stranger
+    let mut untrusted = Node::with(1, setup);
+    untrusted.transport.set_peer(NodeId(2), Incarnation(2), &second.address);
+    let event = untrusted
         .event(|event| match event {
             PeerEvent::RefusedBy(..) | PeerEvent::Disconnected(..) => Some(true),
             PeerEvent::Connected(..) => Some(false),
             _ => None,
         })
         .await;
-    assert!(event, "must not be let in");
+    assert!(event, "the peer must be rejected");
 }
 
 #[tokio::test]
-async fn a_server_of_another_authority_is_not_trusted() {
+async fn client_rejects_untrusted_server() {
     let node = Node::with(1, Authority::new().node(false));
     let tls = Tls { authority: Some(Authority::new().pem()), ..Tls::default() };
-    let Err(error) = dial(&node, &tls).await else { panic!("trusted a stranger") };
+    let Err(error) = dial(&node, &tls).await else { panic!("accepted an untrusted certificate") };
     assert!(error.to_string().contains("certificate"), "{error}");
     // Plaintext is rejected too.
     let channel = connect(&node.address, None, None, PATIENCE).await;

@@ -22,7 +22,7 @@ fn open(disk: &SimDisk) -> Result<Directory<SimDisk>, DirectoryError> {
 }
 
 #[test]
-fn a_directory_must_be_formatted_once() {
+fn formats_only_once() {
     let disk = SimDisk::new();
     assert!(matches!(open(&disk), Err(DirectoryError::NotFormatted(_))));
     Directory::format(&disk, path(), format()).unwrap();
@@ -33,7 +33,7 @@ fn a_directory_must_be_formatted_once() {
 }
 
 #[test]
-fn every_boot_counts_also_through_a_power_cut() {
+fn boot_counter_survives_power_loss() {
     let mut disk = formatted();
     for boot in 1..=5 {
         assert_eq!(open(&disk).unwrap().boots(), boot);
@@ -42,7 +42,7 @@ fn every_boot_counts_also_through_a_power_cut() {
 }
 
 #[test]
-fn a_power_cut_at_any_point_leaves_the_old_file_or_the_new() {
+fn metadata_update_is_atomic() {
     for operations in 0..12 {
         let disk = formatted();
         drop(open(&disk));
@@ -56,13 +56,13 @@ fn a_power_cut_at_any_point_leaves_the_old_file_or_the_new() {
 }
 
 #[test]
-fn somebody_elses_directory_is_refused_and_both_are_named() {
+fn rejects_other_node_or_cluster() {
     let disk = formatted();
     let node = Expected { node: Some(NodeId(2)), cluster: None };
     let error = Directory::open(disk.clone(), path(), node).err().unwrap();
-    let said = error.to_string();
-    assert_eq!(said.lines().next(), Some("/data/n1 belongs to node 1, not to node 2"));
-    assert!(said.contains("\nhint: "), "{said}");
+    let message = error.to_string();
+    assert_eq!(message.lines().next(), Some("/data/n1 belongs to node 1, not to node 2"));
+    assert!(message.contains("\nhint: "), "{message}");
     let cluster = Expected { cluster: Some(0xc2), node: Some(NodeId(1)) };
     let error = Directory::open(disk, path(), cluster).err().unwrap();
     let text = "/data/n1 belongs to cluster 00000000000000c1, not to cluster 00000000000000c2";
@@ -70,23 +70,23 @@ fn somebody_elses_directory_is_refused_and_both_are_named() {
 }
 
 #[test]
-fn a_second_process_is_refused() {
+fn rejects_second_process() {
     let disk = formatted();
-    let _held = open(&disk).unwrap();
+    let _directory = open(&disk).unwrap();
     assert!(matches!(open(&disk), Err(DirectoryError::Locked(_))));
 }
 
 #[test]
-fn an_unknown_version_is_refused_and_both_are_named() {
+fn rejects_unknown_version() {
     let disk = formatted();
     small_file::write(&disk, path(), NAME, &["kontiki-directory 9".into()]).unwrap();
-    let said = open(&disk).err().unwrap().to_string();
+    let message = open(&disk).err().unwrap().to_string();
     let text = "/data/n1 has directory format version 9; this program reads versions up to 3";
-    assert_eq!(said.lines().next(), Some(text));
+    assert_eq!(message.lines().next(), Some(text));
 }
 
 #[test]
-fn a_level_is_the_version_and_never_falls() {
+fn cluster_version_never_decreases() {
     let disk = formatted();
     let first_line = |disk: &SimDisk| {
         let text = String::from_utf8(disk.contents(&path().join(NAME)).unwrap()).unwrap();
@@ -104,7 +104,7 @@ fn a_level_is_the_version_and_never_falls() {
 }
 
 #[test]
-fn any_flipped_byte_is_noticed() {
+fn detects_corrupt_metadata() {
     let disk = formatted();
     let file = path().join(NAME);
     let healthy = disk.contents(&file).unwrap();
@@ -119,7 +119,7 @@ fn any_flipped_byte_is_noticed() {
 }
 
 #[test]
-fn an_initial_configuration_is_used_at_most_once() {
+fn initial_configuration_is_used_once() {
     let disk = formatted();
     let members = |replica| vec![Member::new(NodeId(1), Incarnation(0xabc), ReplicaId(replica))];
     let mut directory = open(&disk).unwrap();
@@ -137,7 +137,7 @@ fn an_initial_configuration_is_used_at_most_once() {
 }
 
 #[test]
-fn a_removed_replica_stays_removed() {
+fn tombstone_survives_restart() {
     let disk = formatted();
     let mut directory = open(&disk).unwrap();
     directory.set_initial(GroupId(2), Vec::new()).unwrap();
@@ -152,7 +152,7 @@ fn a_removed_replica_stays_removed() {
 }
 
 #[test]
-fn notes_are_kept() {
+fn notes_survive_restart() {
     let disk = formatted();
     let mut directory = open(&disk).unwrap();
     directory.set_note("peers", "1=127.0.0.1:7101 2=127.0.0.1:7102").unwrap();
@@ -165,7 +165,7 @@ fn notes_are_kept() {
 }
 
 #[test]
-fn unknown_or_broken_lines_are_refused() {
+fn rejects_malformed_lines() {
     let good = open(&formatted()).unwrap().state.lines();
     assert!(NodeMetadata::parse(ClusterVersion::FIRST, &good[1..]).is_some());
     for line in [
@@ -191,7 +191,7 @@ fn unknown_or_broken_lines_are_refused() {
 
 // An operator may restart a node whose disk is full.
 #[test]
-fn a_directory_on_a_full_disk_opens_and_changes() {
+fn works_on_full_disk() {
     const LARGE: u64 = 1 << 40;
     let disk = formatted();
     disk.set_capacity(LARGE);

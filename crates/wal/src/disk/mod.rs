@@ -124,11 +124,11 @@ pub trait File: Send + Sync + 'static {
 
     /// Reads exactly `buffer.len()` bytes.
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let mut done = 0;
-        while done < buffer.len() {
-            match self.read_at(&mut buffer[done..], offset + done as u64)? {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match self.read_at(&mut buffer[filled..], offset + filled as u64)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                read => done += read,
+                read => filled += read,
             }
         }
         Ok(())

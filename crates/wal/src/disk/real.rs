@@ -223,14 +223,14 @@ impl RealFile {
 
     fn write_pieces(
         &self,
-        piece: &[u8],
+        chunk: &[u8],
         length: u64,
         after_each: impl Fn() -> io::Result<()>,
     ) -> io::Result<()> {
         let mut offset = 0;
         while offset < length {
-            let end = piece.len().min(usize::try_from(length - offset).unwrap_or(piece.len()));
-            FileExt::write_all_at(&self.0, &piece[..end], offset)?;
+            let end = chunk.len().min(usize::try_from(length - offset).unwrap_or(chunk.len()));
+            FileExt::write_all_at(&self.0, &chunk[..end], offset)?;
             offset += end as u64;
             after_each()?;
             std::thread::sleep(PREALLOCATION_PAUSE);
@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_held_takes_space_of_the_disk() {
+    fn hold_allocates_disk_space() {
         let directory = tempfile::tempdir().unwrap();
         let file = RealDisk.create(&directory.path().join("held")).unwrap();
         file.hold(3 << 20).unwrap();
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_preallocated_is_zeros_and_takes_writes_of_any_size() {
+    fn preallocate_writes_zeros() {
         let directory = tempfile::tempdir().unwrap();
         for length in [0, 1000, 4096, 3 << 20, (5 << 20) + 8192, (1 << 20) + 7] {
             let file = RealDisk.create(&directory.path().join(format!("{length}"))).unwrap();

@@ -120,7 +120,7 @@ impl Default for SimDisk {
 impl SimDisk {
     /// Creates an empty disk of unlimited capacity.
     pub fn new() -> Self {
-        let world = World {
+        let state = World {
             boot: 0,
             files: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -137,38 +137,38 @@ impl SimDisk {
             stalled: Duration::ZERO,
             fuse: None,
         };
-        Self { world: Arc::new(Mutex::new(world)), boot: 0 }
+        Self { world: Arc::new(Mutex::new(state)), boot: 0 }
     }
 
     /// Simulates a crash: invalidates all handles, and discards unsynced data as `crash` specifies.
     /// Returns a handle for the next process.
     #[must_use]
     pub fn crash(&self, crash: Crash) -> Self {
-        let mut world = self.any_boot();
-        world.crash(crash);
-        Self { world: Arc::clone(&self.world), boot: world.boot }
+        let mut state = self.any_boot();
+        state.crash(crash);
+        Self { world: Arc::clone(&self.world), boot: state.boot }
     }
 
     /// Returns an independent copy of the disk, including its unsynced state.
     #[must_use]
     pub fn fork(&self) -> Self {
-        let world = self.any_boot();
+        let state = self.any_boot();
         let copy = World {
-            boot: world.boot,
-            files: world.files.clone(),
-            names: world.names.clone(),
-            durable_names: world.durable_names.clone(),
-            changes: world.changes.clone(),
-            directories: world.directories.clone(),
+            boot: state.boot,
+            files: state.files.clone(),
+            names: state.names.clone(),
+            durable_names: state.durable_names.clone(),
+            changes: state.changes.clone(),
+            directories: state.directories.clone(),
             locks: BTreeSet::new(),
-            next_file: world.next_file,
-            capacity: world.capacity,
-            copies_on_write: world.copies_on_write,
-            faults: world.faults.clone(),
-            sync_lies: world.sync_lies,
-            syncs: world.syncs,
-            stalled: world.stalled,
-            fuse: world.fuse,
+            next_file: state.next_file,
+            capacity: state.capacity,
+            copies_on_write: state.copies_on_write,
+            faults: state.faults.clone(),
+            sync_lies: state.sync_lies,
+            syncs: state.syncs,
+            stalled: state.stalled,
+            fuse: state.fuse,
         };
         let boot = copy.boot;
         Self { world: Arc::new(Mutex::new(copy)), boot }
@@ -214,16 +214,16 @@ impl SimDisk {
     /// Simulates bit rot by durably changing stored bytes. Returns `false` if the file does not
     /// exist or ends before `offset`.
     pub fn rot(&self, path: &Path, offset: u64, change: impl FnOnce(&mut [u8])) -> bool {
-        let mut world = self.any_boot();
-        let Some(&id) = world.names.get(path) else { return false };
-        world.files.get_mut(&id).is_some_and(|content| content.rot(offset, change))
+        let mut state = self.any_boot();
+        let Some(&id) = state.names.get(path) else { return false };
+        state.files.get_mut(&id).is_some_and(|content| content.rot(offset, change))
     }
 
     /// Durably truncates a file, to simulate corruption. Returns `false` if it does not exist.
     pub fn cut(&self, path: &Path, length: u64) -> bool {
-        let mut world = self.any_boot();
-        let Some(&id) = world.names.get(path) else { return false };
-        let Some(content) = world.files.get_mut(&id) else { return false };
+        let mut state = self.any_boot();
+        let Some(&id) = state.names.get(path) else { return false };
+        let Some(content) = state.files.get_mut(&id) else { return false };
         content.set_len(length);
         content.sync();
         true
@@ -237,24 +237,24 @@ impl SimDisk {
 
     /// Returns a file's readable contents, durable or not.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
-        let world = self.any_boot();
-        Some(world.files.get(world.names.get(path)?)?.bytes().to_vec())
+        let state = self.any_boot();
+        Some(state.files.get(state.names.get(path)?)?.bytes().to_vec())
     }
 
     /// Durably replaces a file's contents, to simulate corruption. Returns `false` if it does not
     /// exist.
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) -> bool {
-        let mut world = self.any_boot();
-        let Some(&id) = world.names.get(path) else { return false };
-        world.files.insert(id, Content::durable(bytes));
+        let mut state = self.any_boot();
+        let Some(&id) = state.names.get(path) else { return false };
+        state.files.insert(id, Content::durable(bytes));
         true
     }
 
     /// Returns all files with their lengths, sorted by path.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
-        let world = self.any_boot();
-        let length = |id| world.files.get(id).map_or(0, Content::len);
-        world.names.iter().map(|(path, id)| (path.clone(), length(id))).collect()
+        let state = self.any_boot();
+        let length = |id| state.files.get(id).map_or(0, Content::len);
+        state.names.iter().map(|(path, id)| (path.clone(), length(id))).collect()
     }
 
     fn any_boot(&self) -> MutexGuard<'_, World> {
@@ -262,9 +262,9 @@ impl SimDisk {
     }
 
     fn alive(&self) -> io::Result<MutexGuard<'_, World>> {
-        let world = self.any_boot();
-        if world.boot == self.boot {
-            Ok(world)
+        let state = self.any_boot();
+        if state.boot == self.boot {
+            Ok(state)
         } else {
             Err(io::Error::other("the process that opened this disk has crashed"))
         }
@@ -272,14 +272,14 @@ impl SimDisk {
 
     /// Like `alive`, for a modifying operation, which counts towards a scheduled power cut.
     fn powered(&self) -> io::Result<MutexGuard<'_, World>> {
-        let mut world = self.alive()?;
-        if let Some(fuse) = &mut world.fuse {
+        let mut state = self.alive()?;
+        if let Some(fuse) = &mut state.fuse {
             if *fuse == 0 {
                 return Err(io::Error::other("the power is off"));
             }
             *fuse -= 1;
         }
-        Ok(world)
+        Ok(state)
     }
 }
 
@@ -300,12 +300,12 @@ impl World {
             Crash::Seed(seed) => Some(SplitMix64::new(seed)),
             Crash::LoseAll | Crash::KeepAll | Crash::Kill(_) => None,
         };
-        let kept = match (&mut random, crash) {
+        let surviving = match (&mut random, crash) {
             (Some(random), _) => random.below(self.changes.len() as u64 + 1) as usize,
             (None, Crash::KeepAll) => self.changes.len(),
             (None, _) => 0,
         };
-        for (_, change) in self.changes.drain(..).take(kept) {
+        for (_, change) in self.changes.drain(..).take(surviving) {
             change.apply(&mut self.durable_names);
         }
         self.names = self.durable_names.clone();
@@ -335,8 +335,8 @@ impl World {
         self.files.retain(|id, _| reachable.contains(id));
     }
 
-    fn room(&self, more: u64) -> io::Result<()> {
-        if more == 0 || self.used().saturating_add(more) <= self.capacity {
+    fn room(&self, additional: u64) -> io::Result<()> {
+        if additional == 0 || self.used().saturating_add(additional) <= self.capacity {
             Ok(())
         } else {
             Err(io::ErrorKind::StorageFull.into())
@@ -359,8 +359,8 @@ impl World {
     }
 }
 
-fn injected(what: &str) -> io::Error {
-    io::Error::other(format!("injected {what} error"))
+fn injected(operation: &str) -> io::Error {
+    io::Error::other(format!("injected {operation} error"))
 }
 
 impl Disk for SimDisk {
@@ -368,72 +368,72 @@ impl Disk for SimDisk {
     type Lock = SimLock;
 
     fn create(&self, path: &Path) -> io::Result<SimFile> {
-        let mut world = self.powered()?;
-        if world.names.contains_key(path) {
+        let mut state = self.powered()?;
+        if state.names.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        let id = world.next_file;
-        world.next_file += 1;
-        world.files.insert(id, Content::default());
-        world.change(path, NameChange::Create(path.to_path_buf(), id));
+        let id = state.next_file;
+        state.next_file += 1;
+        state.files.insert(id, Content::default());
+        state.change(path, NameChange::Create(path.to_path_buf(), id));
         Ok(SimFile { disk: self.clone(), id })
     }
 
     fn open(&self, path: &Path) -> io::Result<SimFile> {
-        let world = self.alive()?;
-        let id = *world.names.get(path).ok_or(io::ErrorKind::NotFound)?;
+        let state = self.alive()?;
+        let id = *state.names.get(path).ok_or(io::ErrorKind::NotFound)?;
         Ok(SimFile { disk: self.clone(), id })
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        let world = self.alive()?;
-        Ok(world.names.contains_key(path) || world.directories.contains(path))
+        let state = self.alive()?;
+        Ok(state.names.contains_key(path) || state.directories.contains(path))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let mut world = self.powered()?;
-        if !world.names.contains_key(from) {
+        let mut state = self.powered()?;
+        if !state.names.contains_key(from) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        world.change(to, NameChange::Rename(from.to_path_buf(), to.to_path_buf()));
+        state.change(to, NameChange::Rename(from.to_path_buf(), to.to_path_buf()));
         Ok(())
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.powered()?;
-        if !world.names.contains_key(path) {
+        let mut state = self.powered()?;
+        if !state.names.contains_key(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        world.change(path, NameChange::Remove(path.to_path_buf()));
+        state.change(path, NameChange::Remove(path.to_path_buf()));
         Ok(())
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.powered()?;
-        let inside: Vec<PathBuf> =
-            world.names.keys().filter(|name| name.starts_with(path)).cloned().collect();
-        for name in inside {
-            world.change(&name, NameChange::Remove(name.clone()));
+        let mut state = self.powered()?;
+        let children: Vec<PathBuf> =
+            state.names.keys().filter(|name| name.starts_with(path)).cloned().collect();
+        for name in children {
+            state.change(&name, NameChange::Remove(name.clone()));
         }
-        world.directories.retain(|directory| !directory.starts_with(path));
+        state.directories.retain(|directory| !directory.starts_with(path));
         Ok(())
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.alive()?;
+        let mut state = self.alive()?;
         for ancestor in path.ancestors() {
-            world.directories.insert(ancestor.to_path_buf());
+            state.directories.insert(ancestor.to_path_buf());
         }
         Ok(())
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let world = self.alive()?;
-        if !world.directories.contains(path) {
+        let state = self.alive()?;
+        if !state.directories.contains(path) {
             return Err(io::ErrorKind::NotFound.into());
         }
-        let inside = world.names.keys().chain(&world.directories);
-        let names: BTreeSet<String> = inside
+        let children = state.names.keys().chain(&state.directories);
+        let names: BTreeSet<String> = children
             .filter(|name| name.parent() == Some(path))
             .filter_map(|name| Some(name.file_name()?.to_string_lossy().into_owned()))
             .collect();
@@ -441,79 +441,79 @@ impl Disk for SimDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut world = self.powered()?;
-        if world.sync_lies {
+        let mut state = self.powered()?;
+        if state.sync_lies {
             return Ok(());
         }
-        let changes = std::mem::take(&mut world.changes);
+        let changes = std::mem::take(&mut state.changes);
         for (directory, change) in changes {
             if directory == path {
-                change.apply(&mut world.durable_names);
+                change.apply(&mut state.durable_names);
             } else {
-                world.changes.push((directory, change));
+                state.changes.push((directory, change));
             }
         }
-        world.collect();
+        state.collect();
         Ok(())
     }
 
     fn free_space(&self, _path: &Path) -> io::Result<u64> {
-        let world = self.alive()?;
-        Ok(world.capacity.saturating_sub(world.used()))
+        let state = self.alive()?;
+        Ok(state.capacity.saturating_sub(state.used()))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Option<SimLock>> {
-        let mut world = self.alive()?;
-        let free = world.locks.insert(path.to_path_buf());
+        let mut state = self.alive()?;
+        let free = state.locks.insert(path.to_path_buf());
         Ok(free.then(|| SimLock { disk: self.clone(), path: path.to_path_buf() }))
     }
 }
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        if let Ok(mut world) = self.disk.alive() {
-            world.locks.remove(&self.path);
+        if let Ok(mut state) = self.disk.alive() {
+            state.locks.remove(&self.path);
         }
     }
 }
 
 impl SimFile {
-    fn grow(world: &mut World, id: u64, length: u64) -> io::Result<()> {
-        let now = world.content(id)?.len();
-        world.room(length.saturating_sub(now))
+    fn grow(state: &mut World, id: u64, length: u64) -> io::Result<()> {
+        let current_length = state.content(id)?.len();
+        state.room(length.saturating_sub(current_length))
     }
 }
 
 impl File for SimFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut world = self.disk.alive()?;
-        if world.take_fault(|fault| *fault == Fault::Read).is_some() {
+        let mut state = self.disk.alive()?;
+        if state.take_fault(|fault| *fault == Fault::Read).is_some() {
             return Err(injected("read"));
         }
-        Ok(world.content(self.id)?.read(buffer, offset))
+        Ok(state.content(self.id)?.read(buffer, offset))
     }
 
     fn write_at(&self, data: &[u8], offset: u64) -> io::Result<()> {
-        let mut world = self.disk.powered()?;
-        Self::grow(&mut world, self.id, offset + data.len() as u64)?;
-        let room = world.capacity.saturating_sub(world.used());
-        if world.copies_on_write && room < data.len() as u64 {
-            let fits = usize::try_from(room).unwrap_or(0);
-            world.content(self.id)?.write(&data[..fits], offset);
+        let mut state = self.disk.powered()?;
+        Self::grow(&mut state, self.id, offset + data.len() as u64)?;
+        let free = state.capacity.saturating_sub(state.used());
+        if state.copies_on_write && free < data.len() as u64 {
+            let fits = usize::try_from(free).unwrap_or(0);
+            state.content(self.id)?.write(&data[..fits], offset);
             return Err(io::ErrorKind::StorageFull.into());
         }
-        if world.take_fault(|fault| *fault == Fault::Write).is_some() {
-            world.content(self.id)?.write(&data[..data.len() / 2], offset);
+        if state.take_fault(|fault| *fault == Fault::Write).is_some() {
+            state.content(self.id)?.write(&data[..data.len() / 2], offset);
             return Err(injected("write"));
         }
-        world.content(self.id)?.write(data, offset);
+        state.content(self.id)?.write(data, offset);
         Ok(())
     }
 
     fn preallocate(&self, length: u64) -> io::Result<()> {
-        let mut world = self.disk.powered()?;
-        Self::grow(&mut world, self.id, length)?;
-        let content = world.content(self.id)?;
+        let mut state = self.disk.powered()?;
+        Self::grow(&mut state, self.id, length)?;
+        let content = state.content(self.id)?;
         content.set_len(0);
         content.set_len(length);
         content.sync();
@@ -521,9 +521,9 @@ impl File for SimFile {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        let mut world = self.disk.powered()?;
-        Self::grow(&mut world, self.id, length)?;
-        world.content(self.id)?.set_len(length);
+        let mut state = self.disk.powered()?;
+        Self::grow(&mut state, self.id, length)?;
+        state.content(self.id)?.set_len(length);
         Ok(())
     }
 
@@ -532,18 +532,18 @@ impl File for SimFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut world = self.disk.powered()?;
-        world.syncs += 1;
-        if let Some(Fault::Stall(time)) = world.take_fault(|fault| matches!(fault, Fault::Stall(_)))
+        let mut state = self.disk.powered()?;
+        state.syncs += 1;
+        if let Some(Fault::Stall(time)) = state.take_fault(|fault| matches!(fault, Fault::Stall(_)))
         {
-            world.stalled += time;
+            state.stalled += time;
         }
-        if world.take_fault(|fault| *fault == Fault::Sync).is_some() {
-            world.content(self.id)?.fail_sync();
+        if state.take_fault(|fault| *fault == Fault::Sync).is_some() {
+            state.content(self.id)?.fail_sync();
             return Err(injected("sync"));
         }
-        if !world.sync_lies {
-            world.content(self.id)?.sync();
+        if !state.sync_lies {
+            state.content(self.id)?.sync();
         }
         Ok(())
     }

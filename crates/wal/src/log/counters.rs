@@ -53,9 +53,9 @@ impl Counters {
         }
     }
 
-    pub(super) fn synced(&self, took: Duration) {
+    pub(super) fn synced(&self, duration: Duration) {
         self.syncs.fetch_add(1, Ordering::Relaxed);
-        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
         self.sync_nanos.fetch_add(nanos, Ordering::Relaxed);
     }
 

@@ -57,8 +57,8 @@ impl Frame {
     pub(super) fn parse(bytes: &[u8], generation: u64) -> Option<(Self, &[u8])> {
         let frame = Self::header(bytes, generation)?;
         let end = HEADER.checked_add(frame.length as usize)?;
-        let whole = bytes.get(..end)?;
-        (crc32c::crc32c(&whole[4..]) == frame.crc).then_some((frame, &whole[HEADER..]))
+        let encoded = bytes.get(..end)?;
+        (crc32c::crc32c(&encoded[4..]) == frame.crc).then_some((frame, &encoded[HEADER..]))
     }
 
     /// Parses the header at the start of `bytes`. Checks the magic number and generation, but not
@@ -84,7 +84,7 @@ impl Frame {
 /// Returns the next aligned offset, from `at` on, that has a frame's magic number.
 pub(super) fn next_magic(bytes: &[u8], at: usize) -> usize {
     let rest = bytes.get(at..).unwrap_or(&[]).chunks_exact(ALIGN);
-    at + ALIGN * rest.take_while(|place| place[4..] != MAGIC).count()
+    at + ALIGN * rest.take_while(|chunk| chunk[4..] != MAGIC).count()
 }
 
 /// Rounds `size` up to the frame alignment.

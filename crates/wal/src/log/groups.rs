@@ -58,27 +58,27 @@ impl RecordLocation {
     }
 }
 
-/// An entry's term and location. `place.bytes` is 0 for a hole, whose entry was copied forward to a
-/// later segment.
+/// An entry's term and location. `location.bytes` is 0 for a hole, whose entry was copied forward
+/// to a later segment.
 #[derive(Clone, Copy, Default)]
 struct Slot {
     term: Term,
-    place: RecordLocation,
+    location: RecordLocation,
 }
 
 /// The live bytes per segment.
 struct Live<'a>(&'a mut BTreeMap<u64, u64>);
 
 impl Live<'_> {
-    fn add(&mut self, place: RecordLocation) {
-        if place.bytes > 0 {
-            *self.0.entry(place.segment).or_default() += u64::from(place.bytes);
+    fn add(&mut self, location: RecordLocation) {
+        if location.bytes > 0 {
+            *self.0.entry(location.segment).or_default() += u64::from(location.bytes);
         }
     }
 
-    fn remove(&mut self, place: RecordLocation) {
-        if let Some(bytes) = self.0.get_mut(&place.segment) {
-            *bytes = bytes.saturating_sub(u64::from(place.bytes));
+    fn remove(&mut self, location: RecordLocation) {
+        if let Some(bytes) = self.0.get_mut(&location.segment) {
+            *bytes = bytes.saturating_sub(u64::from(location.bytes));
         }
     }
 }
@@ -94,46 +94,55 @@ impl Groups {
         for record in Decoder::new(body) {
             let record = record.map_err(|_| "malformed record in a frame with a valid CRC")?;
             let bytes = u32::try_from(record.bytes).unwrap_or(u32::MAX);
-            let place = RecordLocation::new(segment, offset, bytes);
-            self.record(record, place)?;
+            let location = RecordLocation::new(segment, offset, bytes);
+            self.record(record, location)?;
         }
         Ok(())
     }
 
-    pub(super) fn record(&mut self, record: Record, place: RecordLocation) -> Result<(), String> {
+    pub(super) fn record(
+        &mut self,
+        record: Record,
+        location: RecordLocation,
+    ) -> Result<(), String> {
         let group = record.group;
         match (record.body, record.rewritten) {
-            (Body::HardState(state), false) => self.hard_state(group, state, place),
-            (Body::HardState(state), true) => self.fill_hard_state(group, state, place),
-            (Body::Base(base), false) => self.base(group, base, place),
-            (Body::Base(base), true) => self.fill_base(group, base, place),
+            (Body::HardState(state), false) => self.hard_state(group, state, location),
+            (Body::HardState(state), true) => self.fill_hard_state(group, state, location),
+            (Body::Base(base), false) => self.base(group, base, location),
+            (Body::Base(base), true) => self.fill_base(group, base, location),
             (Body::Truncate(from), _) => self.truncate(group, from),
-            (Body::Entry(entry), false) => self.entry(group, &entry, place)?,
-            (Body::Entry(entry), true) => self.fill_entry(group, entry, place)?,
+            (Body::Entry(entry), false) => self.entry(group, &entry, location)?,
+            (Body::Entry(entry), true) => self.fill_entry(group, entry, location)?,
             (Body::Forget, _) => self.forget(group),
         }
         Ok(())
     }
 
     /// Sets the hard state of `group`.
-    pub(super) fn hard_state(&mut self, group: GroupId, state: HardState, place: RecordLocation) {
-        let bytes = if injected(InjectedBug::VoteLostByRecycling) { 0 } else { place.bytes };
-        let place = RecordLocation { bytes, ..place };
+    pub(super) fn hard_state(
+        &mut self,
+        group: GroupId,
+        state: HardState,
+        location: RecordLocation,
+    ) {
+        let bytes = if injected(InjectedBug::VoteLostByRecycling) { 0 } else { location.bytes };
+        let location = RecordLocation { bytes, ..location };
         let mut live = Live(&mut self.live);
-        live.add(place);
+        live.add(location);
         let group = self.groups.of(group);
-        if let Some((_, old)) = group.hard_state.replace((state, place)) {
+        if let Some((_, old)) = group.hard_state.replace((state, location)) {
             live.remove(old);
         }
     }
 
     /// Sets the base of `group`, and drops the entries that it makes obsolete.
-    pub(super) fn base(&mut self, group: GroupId, base: Base, place: RecordLocation) {
+    pub(super) fn base(&mut self, group: GroupId, base: Base, location: RecordLocation) {
         let mut live = Live(&mut self.live);
-        live.add(place);
+        live.add(location);
         let group = self.groups.of(group);
         group.start_after(base.id, &mut live);
-        if let Some((_, old)) = group.base.replace((base, place)) {
+        if let Some((_, old)) = group.base.replace((base, location)) {
             live.remove(old);
         }
     }
@@ -149,7 +158,7 @@ impl Groups {
         &mut self,
         group: GroupId,
         entry: &Entry<Bytes>,
-        place: RecordLocation,
+        location: RecordLocation,
     ) -> Result<(), String> {
         let (index, term) = (entry.id.index.get(), entry.id.term);
         let mut live = Live(&mut self.live);
@@ -159,7 +168,12 @@ impl Groups {
         }
         group.truncate(index, &mut live);
         group.make_slot(index, self.recovering)?;
-        group.put(index, Slot { term, place }, self.recovering.then(|| entry.clone()), &mut live);
+        group.put(
+            index,
+            Slot { term, location },
+            self.recovering.then(|| entry.clone()),
+            &mut live,
+        );
         Ok(())
     }
 
@@ -170,7 +184,7 @@ impl Groups {
         group: GroupId,
         id: LogId,
         rewritten: bool,
-        place: RecordLocation,
+        location: RecordLocation,
     ) -> Result<(), String> {
         let (index, term) = (id.index.get(), id.term);
         let mut live = Live(&mut self.live);
@@ -183,8 +197,8 @@ impl Groups {
         }
         group.make_slot(index, self.recovering)?;
         let present = group.slot(index).copied().unwrap_or_default();
-        if present.place.bytes == 0 || present.term == term {
-            group.put(index, Slot { term, place }, None, &mut live);
+        if present.location.bytes == 0 || present.term == term {
+            group.put(index, Slot { term, location }, None, &mut live);
         }
         Ok(())
     }
@@ -194,38 +208,38 @@ impl Groups {
         let Some(mut group) = self.groups.remove(group) else { return };
         let mut live = Live(&mut self.live);
         group.truncate(0, &mut live);
-        for place in [group.hard_state.map(|state| state.1), group.base.map(|base| base.1)] {
-            live.remove(place.unwrap_or_default());
+        for location in [group.hard_state.map(|state| state.1), group.base.map(|base| base.1)] {
+            live.remove(location.unwrap_or_default());
         }
     }
 
     // The `fill_*` methods replay copied-forward records. Such a record fills a gap or relocates an
     // identical record, but never overrides a different one.
-    fn fill_hard_state(&mut self, group: GroupId, state: HardState, place: RecordLocation) {
+    fn fill_hard_state(&mut self, group: GroupId, state: HardState, location: RecordLocation) {
         let mut live = Live(&mut self.live);
         let group = self.groups.of(group);
         match &mut group.hard_state {
             Some((present, _)) if *present != state => {}
             present => {
-                if let Some((_, old)) = present.replace((state, place)) {
+                if let Some((_, old)) = present.replace((state, location)) {
                     live.remove(old);
                 }
-                live.add(place);
+                live.add(location);
             }
         }
     }
 
-    fn fill_base(&mut self, group: GroupId, base: Base, place: RecordLocation) {
+    fn fill_base(&mut self, group: GroupId, base: Base, location: RecordLocation) {
         let mut live = Live(&mut self.live);
         let group = self.groups.of(group);
         match &group.base {
             Some((present, _)) if *present != base => {}
             _ => {
                 group.start_after(base.id, &mut live);
-                if let Some((_, old)) = group.base.replace((base, place)) {
+                if let Some((_, old)) = group.base.replace((base, location)) {
                     live.remove(old);
                 }
-                live.add(place);
+                live.add(location);
             }
         }
     }
@@ -234,7 +248,7 @@ impl Groups {
         &mut self,
         group: GroupId,
         entry: Entry<Bytes>,
-        place: RecordLocation,
+        location: RecordLocation,
     ) -> Result<(), String> {
         let (index, term) = (entry.id.index.get(), entry.id.term);
         let mut live = Live(&mut self.live);
@@ -244,24 +258,25 @@ impl Groups {
         }
         group.make_slot(index, self.recovering)?;
         let present = group.slot(index).copied().unwrap_or_default();
-        if present.place.bytes == 0 || present.term == term {
-            group.put(index, Slot { term, place }, self.recovering.then_some(entry), &mut live);
+        if present.location.bytes == 0 || present.term == term {
+            group.put(index, Slot { term, location }, self.recovering.then_some(entry), &mut live);
         }
         Ok(())
     }
 
     /// Returns the location of the entry of `group` at `index`, if the log has it.
-    pub(super) fn place(&self, group: GroupId, index: Index) -> Option<RecordLocation> {
+    pub(super) fn location(&self, group: GroupId, index: Index) -> Option<RecordLocation> {
         let slot = self.groups.get(group)?.slot(index.get())?;
-        (slot.place.bytes > 0).then_some(slot.place)
+        (slot.location.bytes > 0).then_some(slot.location)
     }
 
-    /// Returns whether the live entry `id` of `group` is in the same frame as `place`.
-    pub(super) fn has(&self, group: GroupId, id: LogId, place: RecordLocation) -> bool {
+    /// Returns whether the live entry `id` of `group` is in the same frame as `location`.
+    pub(super) fn has(&self, group: GroupId, id: LogId, location: RecordLocation) -> bool {
         let slot = self.groups.get(group).and_then(|group| group.slot(id.index.get()));
         slot.is_some_and(|slot| {
             slot.term == id.term
-                && (slot.place.segment, slot.place.offset) == (place.segment, place.offset)
+                && (slot.location.segment, slot.location.offset)
+                    == (location.segment, location.offset)
         })
     }
 
@@ -272,14 +287,14 @@ impl Groups {
             Body::HardState(state) => group
                 .hard_state
                 .as_ref()
-                .is_some_and(|(present, place)| present == state && place.segment == segment),
+                .is_some_and(|(present, location)| present == state && location.segment == segment),
             Body::Base(base) => group
                 .base
                 .as_ref()
-                .is_some_and(|(present, place)| present == base && place.segment == segment),
+                .is_some_and(|(present, location)| present == base && location.segment == segment),
             Body::Entry(entry) => group
                 .slot(entry.id.index.get())
-                .is_some_and(|slot| slot.term == entry.id.term && slot.place.segment == segment),
+                .is_some_and(|slot| slot.term == entry.id.term && slot.location.segment == segment),
             Body::Truncate(_) | Body::Forget => false,
         }
     }
@@ -330,23 +345,23 @@ impl Groups {
             let stored = group.stored(applied.get(&id));
             for (entry, slot) in group.entries.iter().zip(&group.slots).skip(stored) {
                 if entry.is_none() {
-                    missing.entry(slot.place.segment).or_default().insert(slot.place.offset);
+                    missing.entry(slot.location.segment).or_default().insert(slot.location.offset);
                 }
             }
         }
         missing
     }
 
-    /// Stores the content of an entry read from the frame at `place`, if that is its live copy.
-    pub(super) fn found(&mut self, group: GroupId, entry: Entry<Bytes>, place: RecordLocation) {
-        if !self.has(group, entry.id, place) {
+    /// Stores the content of an entry read from the frame at `location`, if that is its live copy.
+    pub(super) fn found(&mut self, group: GroupId, entry: Entry<Bytes>, location: RecordLocation) {
+        if !self.has(group, entry.id, location) {
             return;
         }
         let Some(group) = self.groups.get_mut(group) else { return };
         let at = entry.id.index.get().checked_sub(group.first);
         let at = at.and_then(|at| usize::try_from(at).ok());
-        if let Some(known) = at.and_then(|at| group.entries.get_mut(at)) {
-            *known = Some(entry);
+        if let Some(content) = at.and_then(|at| group.entries.get_mut(at)) {
+            *content = Some(entry);
         }
     }
 
@@ -394,10 +409,10 @@ impl Group {
     fn truncate(&mut self, from: u64, live: &mut Live<'_>) {
         let keep = usize::try_from(from.saturating_sub(self.first)).unwrap_or(usize::MAX);
         while self.slots.len() > keep {
-            let place =
-                self.slots.pop_back().map_or_else(RecordLocation::default, |slot| slot.place);
-            self.log_bytes -= u64::from(place.bytes);
-            live.remove(place);
+            let location =
+                self.slots.pop_back().map_or_else(RecordLocation::default, |slot| slot.location);
+            self.log_bytes -= u64::from(location.bytes);
+            live.remove(location);
         }
         self.entries.truncate(keep);
     }
@@ -405,17 +420,17 @@ impl Group {
     fn start_after(&mut self, id: LogId, live: &mut Live<'_>) {
         let conflict = self
             .slot(id.index.get())
-            .is_some_and(|slot| slot.place.bytes > 0 && slot.term != id.term);
+            .is_some_and(|slot| slot.location.bytes > 0 && slot.term != id.term);
         if conflict {
             self.truncate(0, live);
         }
         while !self.slots.is_empty() && self.first <= id.index.get() {
-            let place =
-                self.slots.pop_front().map_or_else(RecordLocation::default, |slot| slot.place);
+            let location =
+                self.slots.pop_front().map_or_else(RecordLocation::default, |slot| slot.location);
             self.entries.pop_front();
             self.first += 1;
-            self.log_bytes -= u64::from(place.bytes);
-            live.remove(place);
+            self.log_bytes -= u64::from(location.bytes);
+            live.remove(location);
         }
     }
 
@@ -446,13 +461,13 @@ impl Group {
 
     fn put(&mut self, index: u64, slot: Slot, entry: Option<Entry<Bytes>>, live: &mut Live<'_>) {
         let at = (index - self.first) as usize;
-        live.add(slot.place);
-        let old = std::mem::replace(&mut self.slots[at], slot).place;
+        live.add(slot.location);
+        let old = std::mem::replace(&mut self.slots[at], slot).location;
         live.remove(old);
-        self.log_bytes = self.log_bytes + u64::from(slot.place.bytes) - u64::from(old.bytes);
+        self.log_bytes = self.log_bytes + u64::from(slot.location.bytes) - u64::from(old.bytes);
         // During recovery, an entry without content is read from its frame later.
-        if let Some(known) = self.entries.get_mut(at) {
-            *known = entry;
+        if let Some(content) = self.entries.get_mut(at) {
+            *content = entry;
         }
     }
 
@@ -471,7 +486,7 @@ impl Group {
     fn runs(&self, count: usize) -> Vec<StoredRun> {
         let mut runs: Vec<StoredRun> = Vec::new();
         for (slot, index) in self.slots.iter().zip(self.first..).take(count) {
-            let (index, bytes) = (Index(index), u64::from(slot.place.bytes));
+            let (index, bytes) = (Index(index), u64::from(slot.location.bytes));
             match runs.last_mut() {
                 Some(run) if run.last.term == slot.term && run.bytes < RUN_BYTES => {
                     run.last.index = index;
@@ -488,16 +503,16 @@ impl Group {
 
     fn check(&self) -> Result<(), String> {
         let base = self.base.as_ref().map_or(LogId::ZERO, |(base, _)| base.id);
-        let wanted = base.index.get() + 1;
-        if !self.slots.is_empty() && self.first != wanted {
+        let expected_first = base.index.get() + 1;
+        if !self.slots.is_empty() && self.first != expected_first {
             return Err(format!(
-                "entries {wanted} to {} are missing",
+                "entries {expected_first} to {} are missing",
                 self.first.saturating_sub(1)
             ));
         }
         let mut term = base.term;
         for (slot, index) in self.slots.iter().zip(self.first..) {
-            if slot.place.bytes == 0 {
+            if slot.location.bytes == 0 {
                 return Err(format!("entry {index} is missing"));
             }
             if slot.term < term {

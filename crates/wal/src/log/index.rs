@@ -76,10 +76,10 @@ impl Builder {
                 continue;
             };
             let run = &mut self.run;
-            let goes_on = run.count > 0
+            let extends_run = run.count > 0
                 && (run.rewritten, run.group, run.term) == (rewritten, group, term)
                 && run.first + run.count == index;
-            if goes_on {
+            if extends_run {
                 run.count += 1;
             } else {
                 self.end_run();
@@ -140,8 +140,8 @@ impl SegmentIndex {
     /// Decodes an index file. Returns `None` if it is corrupt or has another version.
     pub(super) fn decode(file: Bytes) -> Option<Self> {
         let header = file.get(..HEADER)?;
-        let is_ours = header[..8] == MAGIC && u32_at(header, 8) == VERSION;
-        if !is_ours || u32_at(header, 12) != crc(&file) {
+        let is_supported = header[..8] == MAGIC && u32_at(header, 8) == VERSION;
+        if !is_supported || u32_at(header, 12) != crc(&file) {
             return None;
         }
         let covered = IndexExtent {
@@ -188,9 +188,9 @@ impl SegmentIndex {
                     for index in first..first.checked_add(count)? {
                         let bytes = u32::try_from(reader.varint().ok()?).ok()?;
                         let id = LogId::new(term, Index(index));
-                        let place = RecordLocation::new(segment, offset, bytes);
+                        let location = RecordLocation::new(segment, offset, bytes);
                         let rewritten = kind == ENTRIES_REWRITTEN;
-                        if let Err(error) = groups.entry_at(group, id, rewritten, place) {
+                        if let Err(error) = groups.entry_at(group, id, rewritten, location) {
                             return Some(Err(error));
                         }
                     }

@@ -129,8 +129,8 @@ impl LogConfig {
 
     /// Returns the minimum size of a segment that starts with `frames` bytes of frames.
     fn capacity_min(&self, frames: u64) -> u64 {
-        let short = (segment::START as u64 + frames + SHORT_SEGMENT).next_multiple_of(PAGE);
-        short.min(self.capacity(frames))
+        let min_size = (segment::START as u64 + frames + SHORT_SEGMENT).next_multiple_of(PAGE);
+        min_size.min(self.capacity(frames))
     }
 }
 
@@ -294,9 +294,9 @@ impl<D: Disk> Log<D> {
     /// # Errors
     /// See [`StableStorage::write_and_sync`].
     pub fn create_groups(&mut self, groups: &[(GroupId, Base)]) -> Result<(), LogError> {
-        for some in groups.chunks(CREATED_AT_ONCE) {
+        for chunk in groups.chunks(CREATED_AT_ONCE) {
             let update = |base: &Base| Update { base: Some(base.clone()), ..Update::default() };
-            let updates: Vec<_> = some.iter().map(|(id, base)| (*id, update(base))).collect();
+            let updates: Vec<_> = chunk.iter().map(|(id, base)| (*id, update(base))).collect();
             self.write(&updates)?;
         }
         self.sync()
@@ -392,10 +392,10 @@ impl<D: Disk> Log<D> {
     /// Returns the kinds of proposal that there is room for, based on the last
     /// [`Log::refresh_space`] and the writes since.
     pub fn storage_space(&self) -> StorageSpace {
-        let left = self.available().saturating_add(self.free);
+        let remaining = self.available().saturating_add(self.free);
         if !self.full {
             StorageSpace::Enough
-        } else if left >= self.reserve() / SPENT_PART {
+        } else if remaining >= self.reserve() / SPENT_PART {
             StorageSpace::Reserved
         } else {
             StorageSpace::Spent
@@ -473,26 +473,26 @@ impl<D: Disk> Log<D> {
     fn apply_written<P: Part>(&mut self, parts: &[(GroupId, P)], offset: u64) {
         let segment = self.current.number;
         let mut sizes = self.sizes.iter().copied();
-        let mut place = || RecordLocation::new(segment, offset, sizes.next().unwrap_or(0));
+        let mut location = || RecordLocation::new(segment, offset, sizes.next().unwrap_or(0));
         for (group, part) in parts {
             let group = *group;
             if part.forget() {
-                place();
+                location();
                 self.groups.forget(group);
             }
             if let Some(state) = part.hard_state() {
-                self.groups.hard_state(group, state, place());
+                self.groups.hard_state(group, state, location());
             }
             if let Some(base) = part.base() {
-                self.groups.base(group, base.clone(), place());
+                self.groups.base(group, base.clone(), location());
             }
             if let Some(from) = part.truncate_from() {
-                place();
+                location();
                 self.groups.truncate(group, from);
             }
             for entry in part.entries() {
-                let taken = self.groups.entry(group, entry, place());
-                assert!(taken.is_ok(), "the log of {group} jumps to entry {}", entry.id);
+                let appended = self.groups.entry(group, entry, location());
+                assert!(appended.is_ok(), "the log of {group} jumps to entry {}", entry.id);
             }
         }
     }
@@ -544,20 +544,20 @@ impl<D: Disk> Log<D> {
         }
         if self.synced < self.sequence {
             let mark = SyncMark { generation: self.current.generation, durable: self.synced };
-            let place = SyncMark::offset(self.sequence) as u64;
-            match self.current.file.write_at(&mark.encode(), place) {
+            let mark_offset = SyncMark::offset(self.sequence) as u64;
+            match self.current.file.write_at(&mark.encode(), mark_offset) {
                 // The mark is optional: it only duplicates the frame's watermark, in case the frame
                 // is corrupted.
                 Err(error) if is_full(&error) => {}
                 marked => self.check(marked, "write")?,
             }
-            let begun = Instant::now();
+            let start = Instant::now();
             let mut synced = self.current.file.sync_data();
             if injected(InjectedBug::SyncErrorIgnored) {
                 synced = Ok(());
             }
             self.check(synced, "sync")?;
-            self.counters.synced(begun.elapsed());
+            self.counters.synced(start.elapsed());
             // This sync made the previous watermark durable.
             self.marked = self.synced;
             self.synced = self.sequence;
@@ -578,8 +578,8 @@ impl<D: Disk> Log<D> {
             capacity: 0,
         };
         let (disk, directory, config) = (&self.disk, &self.directory, &self.config);
-        let fresh = SegmentFactory { disk, directory, config, pool: &self.pool };
-        let next = match fresh.begin(header, frame, &[], &self.counters) {
+        let factory = SegmentFactory { disk, directory, config, pool: &self.pool };
+        let next = match factory.begin(header, frame, &[], &self.counters) {
             Ok(next) => next,
             Err(OpenError::Io { source, .. }) if is_full(&source) => {
                 return Err(self.no_space(self.config.capacity_min(frame)));
@@ -661,21 +661,22 @@ impl<D: Disk> SegmentFactory<'_, D> {
         frames: &[u8],
         counters: &Counters,
     ) -> Result<Current<D::File>, OpenError> {
-        let (whole, short) = (self.config.capacity(needed), self.config.capacity_min(needed));
-        let taken = match self.pool.take(whole) {
-            Err(error) if is_full(&error) && short < whole => {
-                self.pool.take(short).map(|taken| (short, taken))
+        let (full_size, min_size) =
+            (self.config.capacity(needed), self.config.capacity_min(needed));
+        let taken = match self.pool.take(full_size) {
+            Err(error) if is_full(&error) && min_size < full_size => {
+                self.pool.take(min_size).map(|taken| (min_size, taken))
             }
-            taken => taken.map(|taken| (whole, taken)),
+            taken => taken.map(|taken| (full_size, taken)),
         };
         let (capacity, (spare, file, recycled)) =
             taken.map_err(open_error("allocate", self.directory))?;
-        let begun = self.fill(segment::Header { capacity, ..header }, frames, (&spare, file));
-        if matches!(&begun, Err(OpenError::Io { source, .. }) if is_full(source)) {
+        let current = self.fill(segment::Header { capacity, ..header }, frames, (&spare, file));
+        if matches!(&current, Err(OpenError::Io { source, .. }) if is_full(source)) {
             // The file has left the pool, so remove it rather than leak it.
             self.disk.remove(&spare).map_err(open_error("remove", &spare))?;
         }
-        let begun = begun?;
+        let current = current?;
         // After the rename, the segment may survive a crash even if this sync fails. So never
         // report the error as a retryable full disk.
         self.disk.sync_dir(self.directory).map_err(|error| {
@@ -684,7 +685,7 @@ impl<D: Disk> SegmentFactory<'_, D> {
             open_error("sync", self.directory)(error)
         })?;
         counters.began_segment(recycled);
-        Ok(begun)
+        Ok(current)
     }
 
     /// Writes and syncs the start of the segment, then renames the spare file into place.

@@ -64,7 +64,7 @@ impl<D: Disk> Log<D> {
         config: LogConfig,
         applied: &BTreeMap<GroupId, LogId>,
     ) -> Result<Opened<D>, OpenError> {
-        let begun = Instant::now();
+        let start = Instant::now();
         disk.create_dir(directory).map_err(open_error("create", directory))?;
         let lock_path = directory.join("lock");
         let lock = disk.lock(&lock_path).map_err(open_error("lock", &lock_path))?;
@@ -90,7 +90,7 @@ impl<D: Disk> Log<D> {
             (durable, durable_crc) = (last.frame.sequence, last.frame.crc);
             tail.clear();
         }
-        let reading = begun.elapsed();
+        let reading = start.elapsed();
 
         let spares = config.spares.max(1);
         let pool =
@@ -108,28 +108,28 @@ impl<D: Disk> Log<D> {
             capacity: 0,
         };
         let counters = Arc::<Counters>::default();
-        let fresh = SegmentFactory { disk: &disk, directory, config: &config, pool: &pool };
+        let factory = SegmentFactory { disk: &disk, directory, config: &config, pool: &pool };
         // Rewrite and sync the tail, which may exist only in the page cache.
-        let begun_segment = fresh.begin_with(header, &tail, &counters)?;
+        let recovery_segment = factory.begin_with(header, &tail, &counters)?;
         let mut missing = Vec::new();
-        let mut old = std::collections::VecDeque::new();
+        let mut closed = std::collections::VecDeque::new();
         for segment in segments {
             let scan::Segment { header, end, index } = segment;
             missing.extend(index.map(|index| (header.number, index)));
             let (number, generation, capacity) =
                 (header.number, header.generation, header.capacity);
-            old.push_back(Closed { number, generation, capacity, end });
+            closed.push_back(Closed { number, generation, capacity, end });
         }
         let log = Self {
-            current: begun_segment.current,
-            sequence: begun_segment.sequence,
-            crc: begun_segment.crc,
-            synced: begun_segment.sequence,
-            marked: begun_segment.sequence,
-            last_records: begun_segment.sequence,
+            current: recovery_segment.current,
+            sequence: recovery_segment.sequence,
+            crc: recovery_segment.crc,
+            synced: recovery_segment.sequence,
+            marked: recovery_segment.sequence,
+            last_records: recovery_segment.sequence,
             directory: directory.to_path_buf(),
             groups,
-            old,
+            old: closed,
             pool,
             disk,
             config,
@@ -146,7 +146,7 @@ impl<D: Disk> Log<D> {
         for (number, index) in missing {
             log.write_index(number, &index);
         }
-        let writing = begun.elapsed().saturating_sub(reading);
+        let writing = start.elapsed().saturating_sub(reading);
         Ok(Opened { log, groups: recovered, bytes_read, reading, writing })
     }
 
@@ -162,8 +162,9 @@ impl<D: Disk> Log<D> {
     ) -> Result<Recovered<Bytes>, LogError> {
         let Some(first) = recovered.stored.runs.first() else { return Ok(recovered) };
         let mut entries = self.read(group, first.first, usize::MAX)?;
-        let known = recovered.entries.first().map(|entry| entry.id.index);
-        entries.retain(|entry| known.is_none_or(|known| entry.id.index < known));
+        let first_loaded = recovered.entries.first().map(|entry| entry.id.index);
+        entries
+            .retain(|entry| first_loaded.is_none_or(|first_loaded| entry.id.index < first_loaded));
         entries.extend(recovered.entries);
         Ok(Recovered { stored: kontiki_raft::Stored::default(), entries, ..recovered })
     }
@@ -173,8 +174,8 @@ impl<D: Disk> Log<D> {
         let path = self.directory.join(index::name(number));
         // Segment numbers are never reused, but an unusable index may already exist.
         let _ = self.disk.remove(&path);
-        let left = self.disk.create(&path).and_then(|file| file.write_at(bytes, 0));
-        if left.is_err() {
+        let written = self.disk.create(&path).and_then(|file| file.write_at(bytes, 0));
+        if written.is_err() {
             let _ = self.disk.remove(&path);
         }
     }
@@ -185,7 +186,7 @@ impl<D: Disk> Log<D> {
         let Ok(names) = self.disk.list(&self.directory) else { return };
         for name in names {
             let is_stray = index::number(&name)
-                .is_some_and(|number| !self.old.iter().any(|old| old.number == number));
+                .is_some_and(|number| !self.old.iter().any(|closed| closed.number == number));
             if is_stray {
                 let _ = self.disk.remove(&self.directory.join(name));
             }
@@ -229,19 +230,19 @@ fn complete<D: Disk>(
     };
     for (number, frames) in scan.groups.missing(applied) {
         let Some(&segment) = segments.get(&number) else { continue };
-        let mut piece =
+        let mut reader =
             SegmentReader::open(disk, directory, number, segment).map_err(unreadable)?;
         for offset in frames {
-            let place = RecordLocation::new(number, u64::from(offset), 0);
-            let body = piece.body_at(u64::from(offset)).map_err(unreadable)?;
+            let location = RecordLocation::new(number, u64::from(offset), 0);
+            let body = reader.body_at(u64::from(offset)).map_err(unreadable)?;
             for record in Decoder::new(body) {
                 let record = record.map_err(|_| corrupt("malformed log record".to_owned()))?;
                 if let Body::Entry(entry) = record.body {
-                    scan.groups.found(record.group, entry, place);
+                    scan.groups.found(record.group, entry, location);
                 }
             }
         }
-        scan.bytes_read += piece.bytes_read;
+        scan.bytes_read += reader.bytes_read;
     }
     if !scan.groups.missing(applied).is_empty() {
         return Err(corrupt("indexed entries are missing from their frames".to_owned()));

@@ -57,11 +57,11 @@ impl<D: Disk> SparePool<D> {
         let mut state = PoolState::default();
         for name in disk.list(directory)?.into_iter().filter(|name| segment::is_spare(name)) {
             let path = directory.join(&name);
-            let whole = disk.open(&path)?.len()? == segment_bytes;
+            let is_complete = disk.open(&path)?.len()? == segment_bytes;
             let number = name.strip_prefix("spare-").and_then(|rest| rest.strip_suffix(".log"));
             let number = number.and_then(|digits| u64::from_str_radix(digits, 16).ok());
             match number {
-                Some(number) if whole && state.ready.len() < wanted => {
+                Some(number) if is_complete && state.ready.len() < wanted => {
                     state.next = state.next.max(number + 1);
                     state.ready.push(name);
                 }
@@ -104,7 +104,7 @@ impl<D: Disk> SparePool<D> {
     /// # Errors
     /// Returns [`io::ErrorKind::StorageFull`] or another I/O error, leaving no file behind.
     pub fn fill(&self) -> io::Result<()> {
-        let _one_at_a_time = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.filling.lock().unwrap_or_else(PoisonError::into_inner);
         if !self.is_wanting() {
             return Ok(());
         }

@@ -34,33 +34,33 @@ impl<D: Disk> Log<D> {
         bytes_max: usize,
     ) -> Result<Vec<Entry<Bytes>>, LogError> {
         let mut entries: Vec<Entry<Bytes>> = Vec::new();
-        let mut piece: Option<SegmentReader<D::File>> = None;
+        let mut cached_reader: Option<SegmentReader<D::File>> = None;
         let mut bytes = 0;
         let mut next = from;
         while bytes < bytes_max
-            && let Some(place) = self.groups.place(group, next)
+            && let Some(location) = self.groups.location(group, next)
         {
-            let mut reader = match piece.take() {
-                Some(reader) if reader.segment == place.segment => reader,
-                _ => self.piece(place.segment)?,
+            let mut reader = match cached_reader.take() {
+                Some(reader) if reader.segment == location.segment => reader,
+                _ => self.piece(location.segment)?,
             };
             let before = next;
-            for record in Decoder::new(reader.body_at(u64::from(place.offset))?) {
-                let record = record.map_err(|_| reader.damaged(place))?;
+            for record in Decoder::new(reader.body_at(u64::from(location.offset))?) {
+                let record = record.map_err(|_| reader.damaged(location))?;
                 let Body::Entry(entry) = record.body else { continue };
-                let wanted = (record.group, entry.id.index) == (group, next)
-                    && self.groups.has(group, entry.id, place)
+                let is_wanted = (record.group, entry.id.index) == (group, next)
+                    && self.groups.has(group, entry.id, location)
                     && (bytes < bytes_max || entries.is_empty());
-                if wanted {
+                if is_wanted {
                     bytes += record.bytes;
                     next = next.next();
                     entries.push(entry);
                 }
             }
             if next == before {
-                return Err(reader.damaged(place));
+                return Err(reader.damaged(location));
             }
-            piece = Some(reader);
+            cached_reader = Some(reader);
         }
         Ok(entries)
     }
@@ -137,8 +137,8 @@ impl<F: File> SegmentReader<F> {
         Ok(())
     }
 
-    fn damaged(&self, place: RecordLocation) -> LogError {
-        self.damaged_at(u64::from(place.offset))
+    fn damaged(&self, location: RecordLocation) -> LogError {
+        self.damaged_at(u64::from(location.offset))
     }
 
     fn damaged_at(&self, offset: u64) -> LogError {

@@ -84,33 +84,32 @@ impl<D: Disk> Log<D> {
     }
 
     fn copy_forward(&mut self) -> Result<(), LogError> {
-        let Some(mut cleaner) =
-            self.cleaner.take().map_or_else(|| self.cleaner(), |c| Ok(Some(c)))?
+        let Some(mut pass) = self.cleaner.take().map_or_else(|| self.cleaner(), |c| Ok(Some(c)))?
         else {
             return Ok(());
         };
         let mut records: Vec<Record> = Vec::new();
         let mut bytes = 0;
-        while bytes < STEP && cleaner.at < cleaner.end {
-            for record in cleaner.next_frame()? {
-                if self.groups.is_live(&record, cleaner.number) {
+        while bytes < STEP && pass.at < pass.end {
+            for record in pass.next_frame()? {
+                if self.groups.is_live(&record, pass.number) {
                     bytes += record.bytes;
                     records.push(record);
                 }
             }
         }
-        let done = cleaner.at >= cleaner.end;
+        let is_done = pass.at >= pass.end;
         if !records.is_empty() {
             self.write_copies(&records)?;
             self.counters.rewrote(bytes as u64);
         }
         assert!(
-            !done || self.groups.live(cleaner.number) == 0,
+            !is_done || self.groups.live(pass.number) == 0,
             "{} live bytes remain in segment {} after copying it forward",
-            self.groups.live(cleaner.number),
-            cleaner.number
+            self.groups.live(pass.number),
+            pass.number
         );
-        self.cleaner = (!done).then_some(cleaner);
+        self.cleaner = (!is_done).then_some(pass);
         Ok(())
     }
 
@@ -130,8 +129,8 @@ impl<D: Disk> Log<D> {
         let offset = self.write_frame(count)?;
         self.last_records = self.sequence;
         self.sync()?;
-        let taken = self.groups.replay(self.current.number, offset, body);
-        assert!(taken.is_ok(), "a record that was just encoded cannot be read: {taken:?}");
+        let replayed = self.groups.replay(self.current.number, offset, body);
+        assert!(replayed.is_ok(), "a record that was just encoded cannot be read: {replayed:?}");
         Ok(())
     }
 

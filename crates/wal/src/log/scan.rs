@@ -173,8 +173,8 @@ impl Scanner<'_> {
             self.broken = Some(ChainBreak { segment: header.number, offset: 0, sequence });
         }
         while self.broken.is_none() && self.last.0 < limit {
-            let found = bytes.get(at..).and_then(|rest| Frame::parse(rest, header.generation));
-            match found {
+            let parsed = bytes.get(at..).and_then(|rest| Frame::parse(rest, header.generation));
+            match parsed {
                 Some((frame, body)) if self.continues(&frame) => {
                     self.accept(header.number, at as u64, &frame, body)?;
                     at += frame.size() as usize;
@@ -196,12 +196,13 @@ impl Scanner<'_> {
     /// frames were durable when the next segment was created.
     fn indexed(&mut self, header: &Header, index: &SegmentIndex) -> Result<bool, OpenError> {
         let covered = &index.covered;
-        let is_its = (covered.number, covered.generation) == (header.number, header.generation)
+        let matches_segment = (covered.number, covered.generation)
+            == (header.number, header.generation)
             && (segment::START as u64..=header.capacity).contains(&covered.end)
             && self.last == (header.follows, header.follows_crc)
             && self.broken.is_none()
             && covered.last.0 > header.follows;
-        if !is_its {
+        if !matches_segment {
             return Ok(false);
         }
         let number = header.number;
@@ -270,17 +271,17 @@ impl Scanner<'_> {
     }
 
     fn finish(mut self, segments: Vec<Segment>) -> Result<Scan, OpenError> {
-        let mut beyond = self.durable.max(self.highest);
+        let mut watermark = self.durable.max(self.highest);
         if injected(InjectedBug::TailForgotten) {
-            (beyond, self.durable) = (beyond.min(self.last.0), self.durable.min(self.last.0));
+            (watermark, self.durable) = (watermark.min(self.last.0), self.durable.min(self.last.0));
         }
         // A break at or below the watermark is corruption. Above it, it is a torn tail.
         if let Some(broken) = self.broken.take()
-            && broken.sequence <= beyond
+            && broken.sequence <= watermark
         {
             let detail = format!(
                 "frame {} of the log is damaged or missing, though everything up to frame \
-                 {beyond} was durable",
+                 {watermark} was durable",
                 broken.sequence
             );
             return Err(self.corrupt(broken.segment, broken.offset, detail));
@@ -291,7 +292,7 @@ impl Scanner<'_> {
             return Err(self.corrupt(self.oldest, 0, detail));
         }
         let last = segments.last().map_or(0, |segment| segment.header.number);
-        self.mark(beyond).map_err(|detail| self.corrupt(last, 0, detail))?;
+        self.mark(watermark).map_err(|detail| self.corrupt(last, 0, detail))?;
         let mut segments = segments;
         for Segment { header, index, .. } in &mut segments {
             let builder = self.builders.remove(&header.number);
@@ -340,10 +341,10 @@ fn headers<D: Disk>(
     let mut headers: Vec<Header> = Vec::new();
     for number in names.iter().filter_map(|name| segment::number(name)) {
         let path = directory.join(segment::name(number));
-        if let Some(before) = headers.last()
-            && number != before.number + 1
+        if let Some(previous) = headers.last()
+            && number != previous.number + 1
         {
-            let missing = directory.join(segment::name(before.number + 1));
+            let missing = directory.join(segment::name(previous.number + 1));
             return Err(damaged(&missing, "the segment is missing"));
         }
         let header = read_header(disk, &path)?;

@@ -126,8 +126,8 @@ impl SyncMark {
 
     /// Returns the highest valid mark of `generation` in a segment's first page.
     pub(super) fn highest(page: &[u8], generation: u64) -> Option<u64> {
-        let marks = [0, 1].into_iter().filter_map(|turn| {
-            let at = Self::offset(turn);
+        let marks = [0, 1].into_iter().filter_map(|parity| {
+            let at = Self::offset(parity);
             let bytes = page.get(at..at + Self::BYTES)?;
             let mark = Self { generation, durable: u64_at(bytes, 16) };
             (bytes == mark.encode()).then_some(mark.durable)

@@ -18,7 +18,7 @@ pub struct SegmentFile {
 
 impl SegmentFile {
     /// Verifies the segment, and returns the offset of the first corrupt frame, if any. Calls
-    /// `paced` with the size of each frame, for rate limiting.
+    /// `on_frame` with the size of each frame, for rate limiting.
     ///
     /// # Errors
     /// Returns I/O errors, including [`io::ErrorKind::NotFound`] if the segment has since been
@@ -26,23 +26,24 @@ impl SegmentFile {
     pub fn first_damage<D: Disk>(
         &self,
         disk: &D,
-        mut paced: impl FnMut(usize),
+        mut on_frame: impl FnMut(usize),
     ) -> io::Result<Option<u64>> {
         let file = disk.open(&self.path)?;
         let mut offset = segment::START as u64;
         while offset < self.end {
-            let found = match self.frame_at(&file, offset) {
+            let frame_size = match self.frame_at(&file, offset) {
                 // A corrupt length can point past the end of the file.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => None,
-                found => found?,
+                frame_size => frame_size?,
             };
-            let Some(size) = found else {
+            let Some(size) = frame_size else {
                 // The file may have been recycled during the read.
-                let is_the_same = header(disk, self)?.is_none_or(|it| it == self.generation);
-                return if is_the_same { Ok(Some(offset)) } else { Err(recycled_error()) };
+                let is_same_generation =
+                    header(disk, self)?.is_none_or(|generation| generation == self.generation);
+                return if is_same_generation { Ok(Some(offset)) } else { Err(recycled_error()) };
             };
             offset += size;
-            paced(usize::try_from(size).unwrap_or(usize::MAX));
+            on_frame(usize::try_from(size).unwrap_or(usize::MAX));
         }
         Ok(None)
     }
@@ -51,11 +52,11 @@ impl SegmentFile {
     fn frame_at<F: File>(&self, file: &F, offset: u64) -> io::Result<Option<u64>> {
         let mut bytes = vec![0; frame::HEADER];
         file.read_exact_at(&mut bytes, offset)?;
-        let Some(found) = Frame::header(&bytes, self.generation) else { return Ok(None) };
-        if found.size() > self.end - offset {
+        let Some(parsed) = Frame::header(&bytes, self.generation) else { return Ok(None) };
+        if parsed.size() > self.end - offset {
             return Ok(None);
         }
-        bytes.resize(frame::HEADER + found.length as usize, 0);
+        bytes.resize(frame::HEADER + parsed.length as usize, 0);
         file.read_exact_at(&mut bytes, offset)?;
         Ok(Frame::parse(&bytes, self.generation).map(|(frame, _)| frame.size()))
     }

@@ -46,7 +46,7 @@ fn send(
 }
 
 #[test]
-fn a_snapshot_is_read_back_in_any_pieces() {
+fn reads_arbitrary_chunks() {
     for length in [0, 1, CONTENT - 1, CONTENT, CONTENT + 1, 3 * CONTENT + 77] {
         let disk = SimDisk::new();
         let snapshots = open(&disk);
@@ -66,7 +66,7 @@ fn a_snapshot_is_read_back_in_any_pieces() {
 }
 
 #[test]
-fn what_is_sent_arrives_the_same() {
+fn transfer_round_trips() {
     let (from, to) = (SimDisk::new(), SimDisk::new());
     let meta = build(&open(&from), 9, &content(200_000));
     let mut reader = open(&from).read(ONE, id(9)).unwrap();
@@ -92,7 +92,7 @@ fn half_received(disk: &SimDisk, reader: &mut SnapshotReader<SimDisk>, bytes: us
 }
 
 #[test]
-fn what_has_arrived_is_taken_up_after_a_kill() {
+fn transfer_resumes_after_kill() {
     let (from, to) = (SimDisk::new(), SimDisk::new());
     let meta = build(&open(&from), 9, &content(5 * CONTENT + 77));
     let mut reader = open(&from).read(ONE, id(9)).unwrap();
@@ -114,7 +114,7 @@ fn what_has_arrived_is_taken_up_after_a_kill() {
 
 /// A transfer completes correctly, whatever part of it survived a power loss.
 #[test]
-fn what_is_left_after_a_power_cut_is_taken_up_or_not() {
+fn transfer_completes_after_power_cut() {
     for seed in 0..40 {
         let (from, to) = (SimDisk::new(), SimDisk::new());
         let meta = build(&open(&from), 9, &content(6 * CONTENT));
@@ -130,7 +130,7 @@ fn what_is_left_after_a_power_cut_is_taken_up_or_not() {
 }
 
 #[test]
-fn a_damaged_block_is_not_taken_up_nor_what_follows() {
+fn resume_stops_at_corrupt_block() {
     let (from, to) = (SimDisk::new(), SimDisk::new());
     let meta = build(&open(&from), 9, &content(6 * CONTENT));
     let mut reader = open(&from).read(ONE, id(9)).unwrap();
@@ -147,7 +147,7 @@ fn a_damaged_block_is_not_taken_up_nor_what_follows() {
 }
 
 #[test]
-fn another_snapshot_begins_anew_and_nothing_of_the_first_stays() {
+fn different_snapshot_restarts_transfer() {
     let (from, to) = (SimDisk::new(), SimDisk::new());
     build(&open(&from), 9, &content(3 * CONTENT));
     let other = build(&open(&from), 12, &content(3 * CONTENT + 5));
@@ -159,17 +159,17 @@ fn another_snapshot_begins_anew_and_nothing_of_the_first_stays() {
     let receiver = open(&to).resume(ONE, other.clone()).unwrap();
     assert_eq!(receiver.offset(), 0);
     drop(receiver);
-    let arriving = |disk: &SimDisk| -> Vec<String> {
+    let partial = |disk: &SimDisk| -> Vec<String> {
         let names = disk.list(directory()).unwrap().into_iter();
         names.filter(|name| name.ends_with(ARRIVING)).collect()
     };
-    assert_eq!(arriving(&to), ["snap-1-3-12.arriving"]);
+    assert_eq!(partial(&to), ["snap-1-3-12.arriving"]);
     open(&to).retain_arriving(|group, id| group == ONE && id.index > Index(11)).unwrap();
-    assert_eq!(arriving(&to).len(), 1);
+    assert_eq!(partial(&to).len(), 1);
     open(&to).clean(ONE, id(12)).unwrap();
-    assert!(arriving(&to).is_empty());
+    assert!(partial(&to).is_empty());
     open(&to).resume(ONE, other).unwrap().abandon();
-    assert!(arriving(&to).is_empty());
+    assert!(partial(&to).is_empty());
     // A transfer that fails verification is not resumed.
     let mut receiver = open(&to).resume(ONE, changed.clone()).unwrap();
     send(&mut reader, &mut receiver, 100_000);
@@ -178,7 +178,7 @@ fn another_snapshot_begins_anew_and_nothing_of_the_first_stays() {
 }
 
 #[test]
-fn another_content_than_announced_is_refused() {
+fn rejects_wrong_size_or_hash() {
     let disk = SimDisk::new();
     let snapshots = open(&disk);
     let meta = build(&snapshots, 9, &content(5000));
@@ -197,7 +197,7 @@ fn another_content_than_announced_is_refused() {
 }
 
 #[test]
-fn a_power_cut_while_building_leaves_no_snapshot_or_a_whole_one() {
+fn build_is_atomic() {
     let mut finished = 0;
     for operations in 0..20 {
         for seed in 0..6 {
@@ -212,12 +212,12 @@ fn a_power_cut_while_building_leaves_no_snapshot_or_a_whole_one() {
             })();
             let disk = disk.crash(Crash::Seed(seed * 100 + operations));
             let snapshots = open(&disk);
-            let found = snapshots.list(ONE).unwrap();
-            assert_eq!(found[0], old);
+            let listed = snapshots.list(ONE).unwrap();
+            assert_eq!(listed[0], old);
             if built.is_ok() {
-                assert_eq!(found.len(), 2);
+                assert_eq!(listed.len(), 2);
             }
-            if let Some(new) = found.get(1) {
+            if let Some(new) = listed.get(1) {
                 finished += 1;
                 snapshots.read(ONE, new.id).unwrap().verify().unwrap();
             }
@@ -229,7 +229,7 @@ fn a_power_cut_while_building_leaves_no_snapshot_or_a_whole_one() {
 }
 
 #[test]
-fn damage_is_noticed_wherever_it_is_read() {
+fn detects_corruption_on_read() {
     let disk = SimDisk::new();
     let snapshots = open(&disk);
     build(&snapshots, 5, &content(CONTENT + 500));
@@ -250,7 +250,7 @@ fn damage_is_noticed_wherever_it_is_read() {
 // If this test has to change, the format has changed. Increment the version, and keep a reader for
 // version 1.
 #[test]
-fn version_1_is_written_as_documented() {
+fn version_1_matches_golden_bytes() {
     let disk = SimDisk::new();
     build(&open(&disk), 5, b"some state");
     let file = disk.contents(&directory().join("snap-1-3-5")).unwrap();
@@ -269,7 +269,7 @@ fn version_1_is_written_as_documented() {
 }
 
 #[test]
-fn an_unknown_version_is_refused_and_both_are_named() {
+fn rejects_unknown_version() {
     let disk = SimDisk::new();
     let snapshots = open(&disk);
     build(&snapshots, 5, b"x");
@@ -283,7 +283,7 @@ fn an_unknown_version_is_refused_and_both_are_named() {
 }
 
 #[test]
-fn older_snapshots_are_cleaned_away() {
+fn clean_removes_older_snapshots() {
     let disk = SimDisk::new();
     let snapshots = open(&disk);
     for index in [5, 7, 9] {
@@ -293,15 +293,15 @@ fn older_snapshots_are_cleaned_away() {
     other.write(b"state").unwrap();
     other.finish().unwrap();
     snapshots.clean(ONE, id(9)).unwrap();
-    let found: Vec<_> = snapshots.list(ONE).unwrap().into_iter().map(|meta| meta.id).collect();
-    assert_eq!(found, [id(9)]);
+    let listed: Vec<_> = snapshots.list(ONE).unwrap().into_iter().map(|meta| meta.id).collect();
+    assert_eq!(listed, [id(9)]);
     assert_eq!(snapshots.list(GroupId(2)).unwrap().len(), 1);
     snapshots.remove_group(ONE).unwrap();
     assert!(snapshots.list(ONE).unwrap().is_empty());
 }
 
 #[test]
-fn no_header_makes_the_reader_panic() {
+fn header_decoder_does_not_panic() {
     let disk = SimDisk::new();
     let snapshots = open(&disk);
     build(&snapshots, 5, b"x");

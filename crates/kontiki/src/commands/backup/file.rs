@@ -62,15 +62,15 @@ pub(super) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    pub(super) fn begin(mut file: W, head: &Head) -> io::Result<Self> {
+    pub(super) fn begin(mut file: W, header: &Head) -> io::Result<Self> {
         file.write_all(MAGIC)?;
         file.write_all(&[VERSION])?;
         let mut writer = Self { file, next: 0, totals: Totals::default() };
         let mut body = Vec::new();
-        for number in [head.cluster, head.taken_at_ms, head.epoch] {
+        for number in [header.cluster, header.taken_at_ms, header.epoch] {
             body.extend_from_slice(&number.to_le_bytes());
         }
-        for (group, applied) in &head.groups {
+        for (group, applied) in &header.groups {
             body.extend_from_slice(&group.to_le_bytes());
             body.extend_from_slice(&applied.to_le_bytes());
         }
@@ -123,8 +123,8 @@ fn length(bytes: &[u8]) -> io::Result<u32> {
 }
 
 fn checksum(number: u64, kind: u8, body: &[u8]) -> u32 {
-    let sum = crc32c::crc32c(&number.to_le_bytes());
-    crc32c::crc32c_append(crc32c::crc32c_append(sum, &[kind]), body)
+    let crc = crc32c::crc32c(&number.to_le_bytes());
+    crc32c::crc32c_append(crc32c::crc32c_append(crc, &[kind]), body)
 }
 
 /// An error reading a backup.
@@ -168,10 +168,10 @@ impl<R: Read> Reader<R> {
         let at = start.len() as u64;
         let mut reader = Self { file, next: 0, at, totals: Totals::default(), is_ended: false };
         let (kind, body) = reader.frame()?;
-        let head = (kind == HEAD).then(|| read_head(&body)).flatten();
+        let header = (kind == HEAD).then(|| read_head(&body)).flatten();
         let problem = "is not a backup header";
-        let head = head.ok_or(BackupError::Altered { at, problem })?;
-        Ok((reader, head))
+        let header = header.ok_or(BackupError::Altered { at, problem })?;
+        Ok((reader, header))
     }
 
     /// Returns the next frame's rows, or `None` after a valid end frame.
@@ -180,11 +180,11 @@ impl<R: Read> Reader<R> {
             return Ok(None);
         }
         let at = self.at;
-        let altered = |problem| BackupError::Altered { at, problem };
+        let corrupt = |problem| BackupError::Altered { at, problem };
         match self.frame()? {
             (kind @ (ROWS | ROWS_OF_ANY_KIND), body) => {
                 let rows =
-                    unpack(body, kind == ROWS_OF_ANY_KIND).ok_or(altered("has malformed rows"))?;
+                    unpack(body, kind == ROWS_OF_ANY_KIND).ok_or(corrupt("has malformed rows"))?;
                 self.totals.count(&rows);
                 Ok(Some(rows))
             }
@@ -193,16 +193,16 @@ impl<R: Read> Reader<R> {
                 let totals = (cursor.u64_le(), cursor.u64_le());
                 if totals != (Some(self.totals.keys), Some(self.totals.bytes)) || !cursor.is_empty()
                 {
-                    return Err(altered("has totals that do not match the contents"));
+                    return Err(corrupt("has totals that do not match the contents"));
                 }
                 let mut more = [0];
                 if self.file.read(&mut more)? > 0 {
-                    return Err(altered("is the end frame, but more data follows"));
+                    return Err(corrupt("is the end frame, but more data follows"));
                 }
                 self.is_ended = true;
                 Ok(None)
             }
-            _ => Err(altered("has an unknown type")),
+            _ => Err(corrupt("has an unknown type")),
         }
     }
 
@@ -211,25 +211,25 @@ impl<R: Read> Reader<R> {
     }
 
     fn frame(&mut self) -> Result<(u8, Bytes), BackupError> {
-        let mut front = Vec::new();
-        (&mut self.file).take(9).read_to_end(&mut front)?;
-        let mut cursor = ByteReader::new(&front);
-        let cut = BackupError::Cut(self.at + front.len() as u64);
-        let (Some(length), Some(sum), Some(kind)) = (cursor.u32_le(), cursor.u32_le(), cursor.u8())
+        let mut header = Vec::new();
+        (&mut self.file).take(9).read_to_end(&mut header)?;
+        let mut cursor = ByteReader::new(&header);
+        let truncated = BackupError::Cut(self.at + header.len() as u64);
+        let (Some(length), Some(crc), Some(kind)) = (cursor.u32_le(), cursor.u32_le(), cursor.u8())
         else {
-            return Err(cut);
+            return Err(truncated);
         };
-        let altered = |problem| BackupError::Altered { at: self.at, problem };
+        let corrupt = |problem| BackupError::Altered { at: self.at, problem };
         if length > BODY_MAX {
-            return Err(altered("exceeds the maximum frame size"));
+            return Err(corrupt("exceeds the maximum frame size"));
         }
         let mut body = Vec::new();
         (&mut self.file).take(length.into()).read_to_end(&mut body)?;
         if body.len() as u64 != u64::from(length) {
             return Err(BackupError::Cut(self.at + 9 + body.len() as u64));
         }
-        if checksum(self.next, kind, &body) != sum {
-            return Err(altered("has a checksum mismatch"));
+        if checksum(self.next, kind, &body) != crc {
+            return Err(corrupt("has a checksum mismatch"));
         }
         self.at += 9 + u64::from(length);
         self.next += 1;
@@ -249,11 +249,11 @@ fn read_head(body: &[u8]) -> Option<Head> {
 }
 
 fn unpack(body: Bytes, has_kinds: bool) -> Option<Vec<AnyRow>> {
-    let (claimed, packed) = lz4_flex::block::uncompressed_size(&body).ok()?;
-    if claimed > BODY_MAX as usize {
+    let (claimed_length, compressed) = lz4_flex::block::uncompressed_size(&body).ok()?;
+    if claimed_length > BODY_MAX as usize {
         return None;
     }
-    let raw = Bytes::from(lz4_flex::block::decompress(packed, claimed).ok()?);
+    let raw = Bytes::from(lz4_flex::block::decompress(compressed, claimed_length).ok()?);
     let mut cursor = ByteReader::new(&raw);
     let mut rows = Vec::new();
     while !cursor.is_empty() {
@@ -312,12 +312,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn backup_round_trips() {
         assert_eq!(read(&written()).unwrap(), (head(), pages()));
     }
 
     #[test]
-    fn values_of_all_kinds_are_read_back() {
+    fn all_value_types_round_trip() {
         let row = |kind| AnyRow { kind, ..row("key", b"form", Some(9)) };
         let pages = [vec![row(5), row(0)], vec![row(0)], vec![row(6)]];
         let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_version_1_is_read() {
+    fn reads_version_1_golden_file() {
         let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/version-1.backup");
         if std::env::var_os("KONTIKI_REWRITE").is_some() {
             std::fs::write(&golden, written()).unwrap();
@@ -337,46 +337,46 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_ends_anywhere_is_refused() {
+    fn rejects_truncated_file() {
         let file = written();
         for end in 0..file.len() {
             let error = read(&file[..end]).unwrap_err();
-            let is_told = match error {
+            let is_expected = match error {
                 BackupError::Foreign => end < MAGIC.len(),
                 BackupError::Cut(at) => at == end as u64,
                 _ => false,
             };
-            assert!(is_told, "{end}: {error}");
+            assert!(is_expected, "{end}: {error}");
         }
         let more = [&file[..], b"x"].concat();
         assert!(matches!(read(&more), Err(BackupError::Altered { .. })));
     }
 
     #[test]
-    fn a_file_with_any_bit_changed_is_refused() {
+    fn detects_any_bit_flip() {
         let file = written();
         for at in 0..file.len() {
             for bit in 0..8 {
-                let mut altered = file.clone();
-                altered[at] ^= 1 << bit;
-                assert!(read(&altered).is_err(), "bit {bit} of byte {at}");
+                let mut corrupt = file.clone();
+                corrupt[at] ^= 1 << bit;
+                assert!(read(&corrupt).is_err(), "bit {bit} of byte {at}");
             }
         }
     }
 
     #[test]
-    fn frames_in_another_order_are_refused() {
+    fn rejects_reordered_frames() {
         let rows = |text: &str| {
             let mut writer = Writer::begin(Vec::new(), &head()).unwrap();
-            let begun = writer.file.len();
+            let start = writer.file.len();
             writer.rows(&[row(text, b"", None)]).unwrap();
-            (begun, writer)
+            (start, writer)
         };
-        let (begun, mut writer) = rows("a");
-        let first = writer.file[begun..].to_vec();
+        let (start, mut writer) = rows("a");
+        let first = writer.file[start..].to_vec();
         writer.rows(&[row("b", b"", None)]).unwrap();
         // Replace the second frame with a copy of the first.
-        let second = begun + first.len()..;
+        let second = start + first.len()..;
         writer.file.splice(second, first);
         let (file, _) = writer.end().unwrap();
         let error = read(&file).unwrap_err();
@@ -385,7 +385,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(tail in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(tail in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut file = written();
             file.truncate(8);
             file.extend_from_slice(&tail);

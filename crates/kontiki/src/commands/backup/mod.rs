@@ -69,28 +69,28 @@ async fn write(client: &Client, path: &Path) -> Result<(Totals, usize)> {
              cross-group transaction"
         );
     }
-    let head = Head {
+    let header = Head {
         cluster: client.status().await.map_err(client_error)?.cluster_id,
         taken_at_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
         epoch: views.groups.first().map_or(0, |view| view.opened.epoch),
         groups: views.groups.iter().map(|view| (view.group, view.opened.applied_index)).collect(),
     };
     let file = create_private(path).with_context(|| format!("cannot write {}", path.display()))?;
-    let failed = || format!("cannot write {}", path.display());
-    let mut writer = Writer::begin(BufWriter::new(file), &head).with_context(failed)?;
+    let context = || format!("cannot write {}", path.display());
+    let mut writer = Writer::begin(BufWriter::new(file), &header).with_context(context)?;
 
     let (sender, mut pages) = mpsc::channel::<Vec<AnyRow>>(READERS);
-    let mut waiting = views.groups.clone();
+    let mut pending_views = views.groups.clone();
     let mut readers = JoinSet::new();
     loop {
         while readers.len() < READERS
-            && let Some(view) = waiting.pop()
+            && let Some(view) = pending_views.pop()
         {
             readers.spawn(read(view, sender.clone()));
         }
         tokio::select! {
-            Some(rows) = pages.recv() => writer.rows(&rows).with_context(failed)?,
-            ended = readers.join_next() => match ended {
+            Some(rows) = pages.recv() => writer.rows(&rows).with_context(context)?,
+            joined = readers.join_next() => match joined {
                 Some(read) => read??,
                 None => break,
             },
@@ -99,10 +99,10 @@ async fn write(client: &Client, path: &Path) -> Result<(Totals, usize)> {
     // All readers have finished. Drop the last sender, so that draining the queue terminates.
     drop(sender);
     while let Some(rows) = pages.recv().await {
-        writer.rows(&rows).with_context(failed)?;
+        writer.rows(&rows).with_context(context)?;
     }
-    let (file, totals) = writer.end().with_context(failed)?;
-    file.into_inner().map_err(|error| error.into_error()).with_context(failed)?.sync_all()?;
+    let (file, totals) = writer.end().with_context(context)?;
+    file.into_inner().map_err(|error| error.into_error()).with_context(context)?.sync_all()?;
     Ok((totals, views.groups.len()))
 }
 
@@ -143,16 +143,16 @@ fn create_private(path: &Path) -> io::Result<File> {
 }
 
 /// Returns `path` with a suffix appended, for temporary files.
-fn with_suffix(path: &Path, what: &str) -> PathBuf {
+fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(".");
-    name.push(what);
+    name.push(suffix);
     name.into()
 }
 
 /// Syncs the parent directory, which makes the name of `path` durable.
 fn sync_parent(path: &Path) -> Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    let folder = folder.unwrap_or(Path::new("."));
-    File::open(folder)?.sync_all().with_context(|| format!("cannot sync {}", folder.display()))
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    let dir = dir.unwrap_or(Path::new("."));
+    File::open(dir)?.sync_all().with_context(|| format!("cannot sync {}", dir.display()))
 }

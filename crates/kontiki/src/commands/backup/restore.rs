@@ -17,16 +17,16 @@ use crate::commands::bulk::{BulkLoader, runtime, show};
 use crate::connect::{Connector, NODE_VARIABLES};
 
 pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
-    let (head, totals) = check(&args.file)?;
+    let (header, totals) = check(&args.file)?;
     let Totals { keys, bytes } = totals;
-    let taken = head.taken_at_ms / 1000;
+    let taken_at = header.taken_at_ms / 1000;
     if args.check {
         println!(
-            "sound: {keys} keys, {bytes} bytes, of {} group{}, taken {taken} s after 1970-01-01 from \
+            "sound: {keys} keys, {bytes} bytes, of {} group{}, taken {taken_at} s after 1970-01-01 from \
              cluster {:016x}",
-            head.groups.len(),
-            if head.groups.len() == 1 { "" } else { "s" },
-            head.cluster
+            header.groups.len(),
+            if header.groups.len() == 1 { "" } else { "s" },
+            header.cluster
         );
         return Ok(());
     }
@@ -43,10 +43,10 @@ pub(crate) fn run(args: &RestoreArgs) -> Result<()> {
 
 /// Verifies the whole file, and returns its header and totals.
 fn check(path: &Path) -> Result<(Head, Totals)> {
-    let failed = || format!("the backup {} cannot be used", path.display());
-    let (mut reader, head) = open(path)?;
-    while reader.rows().with_context(failed)?.is_some() {}
-    Ok((head, reader.totals()))
+    let context = || format!("the backup {} cannot be used", path.display());
+    let (mut reader, header) = open(path)?;
+    while reader.rows().with_context(context)?.is_some() {}
+    Ok((header, reader.totals()))
 }
 
 fn open(path: &Path) -> Result<(Reader<BufReader<File>>, Head)> {
@@ -56,10 +56,10 @@ fn open(path: &Path) -> Result<(Reader<BufReader<File>>, Head)> {
 }
 
 /// Loads the backup into a running store.
-async fn into_store(args: &RestoreArgs, address: &Connector, totals: Totals) -> Result<()> {
-    let partly =
+async fn into_store(args: &RestoreArgs, connector: &Connector, totals: Totals) -> Result<()> {
+    let partial_hint =
         "the backup was only partly restored\nhint: restore again with --replace or --mirror";
-    let mut loader = BulkLoader::begin(address, &args.overwrite, partly).await?;
+    let mut loader = BulkLoader::begin(connector, &args.overwrite, partial_hint).await?;
     let (mut reader, _) = open(&args.file)?;
     while let Some(rows) = reader.rows()? {
         let written = loader.add(rows).await?;
@@ -72,8 +72,8 @@ async fn into_store(args: &RestoreArgs, address: &Connector, totals: Totals) -> 
 /// Restores into a new local cluster. Its directory is renamed to `dir` only once the restore is
 /// complete.
 fn into_directory(args: &RestoreArgs, dir: &Path, totals: Totals) -> Result<()> {
-    let begun = with_suffix(dir, "restoring");
-    for path in [dir, &begun] {
+    let staging = with_suffix(dir, "restoring");
+    for path in [dir, &staging] {
         if path.exists() {
             bail!(
                 "{} exists\nhint: restore creates a new directory; remove any leftovers of an \
@@ -82,11 +82,12 @@ fn into_directory(args: &RestoreArgs, dir: &Path, totals: Totals) -> Result<()> 
             );
         }
     }
-    let mut cluster = TemporaryCluster::start(args, &begun)?;
-    let address = Connector::local(&cluster.address).with_min_timeout(args.address.call_timeout());
-    runtime()?.block_on(into_store(args, &address, totals))?;
+    let mut cluster = TemporaryCluster::start(args, &staging)?;
+    let connector =
+        Connector::local(&cluster.address).with_min_timeout(args.address.call_timeout());
+    runtime()?.block_on(into_store(args, &connector, totals))?;
     cluster.stop()?;
-    fs::rename(&begun, dir)
+    fs::rename(&staging, dir)
         .with_context(|| format!("cannot rename the directory to {}", dir.display()))?;
     sync_parent(dir)
 }

@@ -32,9 +32,9 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<()> {
         .mode(0o700)
         .create(&scratch)
         .with_context(|| format!("cannot create {}", scratch.display()))?;
-    let done = recover(args, &scratch);
+    let result = recover(args, &scratch);
     let _ = fs::remove_dir_all(&scratch);
-    let Totals { keys, bytes } = done?;
+    let Totals { keys, bytes } = result?;
     println!("{keys} keys, {bytes} bytes: {}", args.file.display());
     println!(
         "hint: `kontiki restore {}` fills a new store; never start the old directories again, lost ones \
@@ -45,9 +45,9 @@ pub(crate) fn run(args: &SalvageArgs) -> Result<()> {
 }
 
 fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
-    let found = Salvage::open(&args.from, scratch)?;
-    let groups = found.groups();
-    for note in found.notes() {
+    let salvage = Salvage::open(&args.from, scratch)?;
+    let groups = salvage.groups();
+    for note in salvage.notes() {
         println!("{note}");
     }
     for group in &groups {
@@ -59,35 +59,35 @@ fn recover(args: &SalvageArgs, scratch: &Path) -> Result<Totals> {
             group.path.display()
         );
     }
-    let missing = found.missing();
+    let missing = salvage.missing();
     if !missing.is_empty() {
         println!(
             "lost as a whole, since no directory has them: {} slots: {missing}",
             missing.len()
         );
     }
-    let head = Head {
-        cluster: found.cluster(),
+    let header = Head {
+        cluster: salvage.cluster(),
         taken_at_ms: SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64,
-        epoch: found.epoch(),
+        epoch: salvage.epoch(),
         groups: groups.iter().map(|group| (group.group.0, group.last.index.0)).collect(),
     };
     let partial = with_suffix(&args.file, "partial");
-    let failed = || format!("cannot write {}", partial.display());
+    let context = || format!("cannot write {}", partial.display());
     let mut writer =
-        Writer::begin(BufWriter::new(create_private(&partial).with_context(failed)?), &head)
-            .with_context(failed)?;
-    found.read(|rows| writer.rows(&rows.into_iter().map(as_row).collect::<Vec<_>>()))?;
-    let (file, totals) = writer.end().with_context(failed)?;
-    file.into_inner().map_err(|error| error.into_error()).with_context(failed)?.sync_all()?;
+        Writer::begin(BufWriter::new(create_private(&partial).with_context(context)?), &header)
+            .with_context(context)?;
+    salvage.read(|rows| writer.rows(&rows.into_iter().map(as_row).collect::<Vec<_>>()))?;
+    let (file, totals) = writer.end().with_context(context)?;
+    file.into_inner().map_err(|error| error.into_error()).with_context(context)?.sync_all()?;
     fs::rename(&partial, &args.file)
         .with_context(|| format!("cannot rename the backup to {}", args.file.display()))?;
     sync_parent(&args.file)?;
     Ok(totals)
 }
 
-fn as_row(found: KeyRow) -> AnyRow {
-    let (kind, value) = found.packed();
-    let row = Row { key: found.key, value, expires_at_ms: found.expires.map(|time| time.0) };
+fn as_row(key_row: KeyRow) -> AnyRow {
+    let (kind, value) = key_row.packed();
+    let row = Row { key: key_row.key, value, expires_at_ms: key_row.expires.map(|time| time.0) };
     AnyRow { row, kind }
 }

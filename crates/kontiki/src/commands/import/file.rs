@@ -19,19 +19,19 @@ const ITEM_MAX: usize = 1 << 30;
 const CHECKSUM_BYTES: usize = 8;
 
 /// Validates the whole file, counting importable keys and recording skipped ones.
-pub(super) fn read(path: &Path, found: &mut ImportSummary) -> Result<()> {
+pub(super) fn read(path: &Path, summary: &mut ImportSummary) -> Result<()> {
     let mut dump = Dump::open(path)?;
     let mut database = 0;
     loop {
         match dump.next()? {
-            Record::Item(Item::Key { key, value, ends_at }) => {
-                found.key(database, &key, &value, ends_at);
+            Record::Item(Item::Key { key, value, ends_at: expires_at }) => {
+                summary.key(database, &key, &value, expires_at);
             }
             Record::Unsupported { key, value } => {
-                found.leave_out(database, &key, &value.to_string())
+                summary.leave_out(database, &key, &value.to_string())
             }
             Record::Item(Item::Library(text)) => {
-                found.leave_out_library(
+                summary.leave_out_library(
                     text.split(|byte| *byte == b'\n').next().unwrap_or_default(),
                 );
             }
@@ -45,18 +45,18 @@ pub(super) fn read(path: &Path, found: &mut ImportSummary) -> Result<()> {
 /// Imports the keys of a file that `read` has validated.
 pub(super) async fn copy(path: &Path, keys: u64, loader: &mut BulkLoader) -> Result<()> {
     let mut dump = Dump::open(path)?;
-    let (mut found, mut waiting, mut database) =
+    let (mut summary, mut buffer, mut database) =
         (ImportSummary::default(), RowBuffer::default(), 0);
-    let of = format!("of {keys} keys");
+    let progress_suffix = format!("of {keys} keys");
     loop {
         let Record::Item(item) = dump.next()? else { continue };
         match item {
-            Item::Key { key, value, ends_at } => {
-                let rows = found.key(database, &key, &value, ends_at);
-                waiting.add(rows, &of, loader).await?;
+            Item::Key { key, value, ends_at: expires_at } => {
+                let rows = summary.key(database, &key, &value, expires_at);
+                buffer.add(rows, &progress_suffix, loader).await?;
             }
             Item::Database(number) => database = number,
-            Item::End => return waiting.write(&of, loader).await,
+            Item::End => return buffer.write(&progress_suffix, loader).await,
             _ => {}
         }
     }
@@ -88,14 +88,14 @@ impl Dump {
                  --rdb FILE` downloads one from a server"
             );
         };
-        let sum = rdb::checksum(0, &header);
-        Ok(Self { file, name, format, bytes: Bytes::new(), is_at_end: false, sum })
+        let checksum = rdb::checksum(0, &header);
+        Ok(Self { file, name, format, bytes: Bytes::new(), is_at_end: false, sum: checksum })
     }
 
     fn next(&mut self) -> Result<Record> {
         loop {
-            let found = self.format.record(&self.bytes);
-            match found.with_context(|| format!("{} cannot be read", self.name))? {
+            let parsed = self.format.record(&self.bytes);
+            match parsed.with_context(|| format!("{} cannot be read", self.name))? {
                 Some((record, rest)) => {
                     self.pass(self.bytes.len() - rest.len());
                     return Ok(record);
@@ -119,14 +119,14 @@ impl Dump {
         }
         let mut rest = &self.bytes[..];
         if self.format.has_checksum() {
-            let Some((sum, behind)) = rest.split_first_chunk::<CHECKSUM_BYTES>() else {
+            let Some((checksum, trailing)) = rest.split_first_chunk::<CHECKSUM_BYTES>() else {
                 bail!("{} is truncated: the checksum is missing", self.name);
             };
-            let sum = u64::from_le_bytes(*sum);
-            if sum != 0 && sum != self.sum {
+            let checksum = u64::from_le_bytes(*checksum);
+            if checksum != 0 && checksum != self.sum {
                 bail!("{} is corrupt: checksum mismatch", self.name);
             }
-            rest = behind;
+            rest = trailing;
         }
         if !rest.is_empty() {
             bail!(

@@ -41,8 +41,8 @@ impl Server {
         if !scheme.eq_ignore_ascii_case("redis") {
             bail!("unknown URL scheme {scheme}://\nhint: use redis://HOST:PORT, or a file");
         }
-        let (login, place) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (host, database) = place.split_once('/').unwrap_or((place, ""));
+        let (credentials, location) = rest.rsplit_once('@').unwrap_or(("", rest));
+        let (host, database) = location.split_once('/').unwrap_or((location, ""));
         let database = match database.trim_end_matches('/') {
             "" => None,
             number => Some(number.parse().with_context(|| format!("database \"{number}\""))?),
@@ -50,10 +50,10 @@ impl Server {
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let host = if host.is_empty() { "localhost" } else { host };
         let address = if has_port { host.to_owned() } else { format!("{host}:6379") };
-        let (user, password) = login.split_once(':').unwrap_or(("", login));
+        let (user, password) = credentials.split_once(':').unwrap_or(("", credentials));
         let words = [user, password].map(unescaped);
-        let login = words.into_iter().filter(|word| !word.is_empty()).collect();
-        Ok(Some(Self { address, login, database }))
+        let credentials = words.into_iter().filter(|word| !word.is_empty()).collect();
+        Ok(Some(Self { address, login: credentials, database }))
     }
 
     /// Returns the database that the URL selects, or `None` for all.
@@ -66,13 +66,13 @@ impl Server {
     pub(super) async fn copy(
         &self,
         is_mirror: bool,
-        found: &mut ImportSummary,
+        summary: &mut ImportSummary,
         loader: &mut BulkLoader,
     ) -> Result<()> {
         let mut redis = Connection::open(&self.address).await?;
         if !self.login.is_empty() {
-            let login = [&[Bytes::from_static(b"AUTH")], &self.login[..]].concat();
-            redis.ask(&[login]).await?;
+            let credentials = [&[Bytes::from_static(b"AUTH")], &self.login[..]].concat();
+            redis.ask(&[credentials]).await?;
         }
         if is_mirror && redis.is_cluster_node().await? {
             bail!(
@@ -83,13 +83,13 @@ impl Server {
         }
         // Function libraries are server-wide, so a single-database import does not report them.
         if self.database.is_none() {
-            redis.libraries().await?.iter().for_each(|name| found.leave_out_library(name));
+            redis.libraries().await?.iter().for_each(|name| summary.leave_out_library(name));
         }
         let databases = match self.database {
-            Some(one) => vec![one],
+            Some(only) => vec![only],
             None => redis.databases().await?,
         };
-        let mut waiting = RowBuffer::default();
+        let mut buffer = RowBuffer::default();
         for database in databases {
             redis.ask(&[words(&["SELECT", &database.to_string()])]).await?;
             let (mut cursor, mut depth) = (Bytes::from_static(b"0"), 16);
@@ -103,10 +103,10 @@ impl Server {
                 };
                 let mut keys = keys.iter().filter_map(bulk).peekable();
                 while keys.peek().is_some() {
-                    let some: Vec<Bytes> = keys.by_ref().take(depth).collect();
-                    let bytes = redis.take(database, &some, found, &mut waiting, loader).await?;
+                    let batch: Vec<Bytes> = keys.by_ref().take(depth).collect();
+                    let bytes = redis.take(database, &batch, summary, &mut buffer, loader).await?;
                     // Adapt the pipeline depth to the value size, at most doubling it.
-                    let fitting = some.len() * PIPELINE_BYTES / bytes.max(1);
+                    let fitting = batch.len() * PIPELINE_BYTES / bytes.max(1);
                     depth = fitting.clamp(1, PIPELINE_KEYS.min(2 * depth));
                 }
                 cursor = next.clone();
@@ -115,29 +115,29 @@ impl Server {
                 }
             }
         }
-        waiting.write("keys", loader).await
+        buffer.write("keys", loader).await
     }
 }
 
 /// Percent-decodes a URL component.
 fn unescaped(text: &str) -> Bytes {
     let mut rest = text.as_bytes();
-    let mut plain = Vec::new();
-    while let Some((byte, behind)) = rest.split_first() {
-        let digits = behind.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
+    let mut decoded = Vec::new();
+    while let Some((byte, tail)) = rest.split_first() {
+        let digits = tail.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
         let code = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
         match code.filter(|_| *byte == b'%') {
             Some(code) => {
-                plain.push(code);
-                rest = &behind[2..];
+                decoded.push(code);
+                rest = &tail[2..];
             }
             None => {
-                plain.push(*byte);
-                rest = behind;
+                decoded.push(*byte);
+                rest = tail;
             }
         }
     }
-    plain.into()
+    decoded.into()
 }
 
 fn words(words: &[&str]) -> Vec<Bytes> {
@@ -198,8 +198,8 @@ impl Connection {
                 }
                 ReplyParse::Incomplete => {
                     let read = timeout(IO_TIMEOUT, self.stream.read_buf(&mut self.input)).await;
-                    let silent = || format!("no reply from {}", self.address);
-                    if read.with_context(silent)?.with_context(silent)? == 0 {
+                    let context = || format!("no reply from {}", self.address);
+                    if read.with_context(context)?.with_context(context)? == 0 {
                         bail!("{} closed the connection", self.address);
                     }
                 }
@@ -245,27 +245,27 @@ impl Connection {
         &mut self,
         database: u64,
         keys: &[Bytes],
-        found: &mut ImportSummary,
-        waiting: &mut RowBuffer,
+        summary: &mut ImportSummary,
+        buffer: &mut RowBuffer,
         loader: &mut BulkLoader,
     ) -> Result<usize> {
-        let ask = |name: &'static str| move |key: &Bytes| vec![name.into(), key.clone()];
-        let commands = keys.iter().flat_map(|key| [ask("DUMP")(key), ask("PTTL")(key)]);
+        let command = |name: &'static str| move |key: &Bytes| vec![name.into(), key.clone()];
+        let commands = keys.iter().flat_map(|key| [command("DUMP")(key), command("PTTL")(key)]);
         let replies = self.ask(&commands.collect::<Vec<_>>()).await?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() as u64;
         let mut bytes = 0;
         for (key, reply) in keys.iter().zip(replies.as_chunks::<2>().0) {
             // Skip keys that have been deleted since the scan. PTTL returns -2 if the key was
             // deleted after DUMP, and -1 if it has no expiry.
-            let [Reply::Bulk(payload), Reply::Integer(left @ -1..)] = reply else { continue };
+            let [Reply::Bulk(payload), Reply::Integer(ttl @ -1..)] = reply else { continue };
             bytes += payload.len();
-            let ends_at = u64::try_from(*left).ok().map(|left| now + left.max(1));
+            let expires_at = u64::try_from(*ttl).ok().map(|ttl| now + ttl.max(1));
             match rdb::value(payload) {
                 Ok(value) => {
-                    let rows = found.key(database, key, &value, ends_at);
-                    waiting.add(rows, "keys", loader).await?;
+                    let rows = summary.key(database, key, &value, expires_at);
+                    buffer.add(rows, "keys", loader).await?;
                 }
-                Err(error) => found.leave_out(database, key, &error.to_string()),
+                Err(error) => summary.leave_out(database, key, &error.to_string()),
             }
         }
         Ok(bytes)
@@ -277,11 +277,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_name_servers_as_other_programs_read_them() {
+    fn parses_redis_urls() {
         let server = |url| Server::named(url).unwrap().unwrap();
-        let expected = |address: &str, login: &[&str], database| Server {
+        let expected = |address: &str, credentials: &[&str], database| Server {
             address: address.to_owned(),
-            login: words(login),
+            login: words(credentials),
             database,
         };
         assert_eq!(server("redis://localhost"), expected("localhost:6379", &[], None));
@@ -292,8 +292,8 @@ mod tests {
             expected("[::1]:7", &["me", "p:w"], Some(0))
         );
         assert!(Server::named("dump.rdb").unwrap().is_none());
-        for refused in ["rediss://h", "http://h", "redis://h/x"] {
-            assert!(Server::named(refused).is_err(), "{refused}");
+        for invalid in ["rediss://h", "http://h", "redis://h/x"] {
+            assert!(Server::named(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -26,15 +26,15 @@ const KEY_BYTES_SHOWN: usize = 1024;
 
 pub(crate) fn run(args: &ImportArgs) -> Result<()> {
     let server = live::Server::named(&args.from)?;
-    let mut found = ImportSummary::default();
+    let mut summary = ImportSummary::default();
     if server.is_none() {
-        file::read(args.from.as_ref(), &mut found)?;
+        file::read(args.from.as_ref(), &mut summary)?;
     }
     if args.check {
         if server.is_some() {
             bail!("--check requires a file, not a URL");
         }
-        return found.report(&format!("sound: {} keys", found.keys), args.allow_partial);
+        return summary.report(&format!("sound: {} keys", summary.keys), args.allow_partial);
     }
     let keys = runtime()?.block_on(async {
         let hint =
@@ -42,12 +42,12 @@ pub(crate) fn run(args: &ImportArgs) -> Result<()> {
         let mut loader =
             BulkLoader::begin(&args.address.connector()?, &args.overwrite, hint).await?;
         match &server {
-            Some(server) => server.copy(args.overwrite.mirror, &mut found, &mut loader).await?,
-            None => file::copy(args.from.as_ref(), found.keys, &mut loader).await?,
+            Some(server) => server.copy(args.overwrite.mirror, &mut summary, &mut loader).await?,
+            None => file::copy(args.from.as_ref(), summary.keys, &mut loader).await?,
         }
         loader.end(server.as_ref().and_then(live::Server::database)).await
     })?;
-    found.report(&format!("{keys} keys are imported"), args.allow_partial)
+    summary.report(&format!("{keys} keys are imported"), args.allow_partial)
 }
 
 /// Counts of imported keys, and the list of skipped items.
@@ -66,10 +66,10 @@ impl ImportSummary {
         database: u64,
         key: &Bytes,
         value: &Value,
-        ends_at: Option<u64>,
+        expires_at: Option<u64>,
     ) -> Vec<AnyRow> {
-        let kept = u8::try_from(database).ok().filter(|database| *database < DATABASES);
-        let Some(kept) = kept.map(|database| Bytes::from(key_in(database, key))) else {
+        let stored_key = u8::try_from(database).ok().filter(|database| *database < DATABASES);
+        let Some(stored_key) = stored_key.map(|database| Bytes::from(key_in(database, key))) else {
             self.leave_out(database, key, &format!("there are {DATABASES} databases"));
             return Vec::new();
         };
@@ -78,33 +78,34 @@ impl ImportSummary {
             self.leave_out(database, key, line.trim_start_matches("ERR "));
             return Vec::new();
         }
-        if let Some(why) = KeyRow::misfit(key, value) {
-            self.leave_out(database, key, &why);
+        if let Some(reason) = KeyRow::misfit(key, value) {
+            self.leave_out(database, key, &reason);
             return Vec::new();
         }
         // Zero would mean that the key never expires.
-        let ends_at = ends_at.map(|at| at.max(1));
-        let rows = KeyRow::of(&kept, value, ends_at.map(LogTime)).into_iter().map(|row| {
+        let expires_at = expires_at.map(|at| at.max(1));
+        let rows = KeyRow::of(&stored_key, value, expires_at.map(LogTime)).into_iter().map(|row| {
             let (kind, value) = row.packed();
-            AnyRow { row: Row { key: row.key, value, expires_at_ms: ends_at }, kind }
+            AnyRow { row: Row { key: row.key, value, expires_at_ms: expires_at }, kind }
         });
         let rows: Vec<AnyRow> = rows.collect();
         // A write contains its key twice.
-        let part_bytes_max = MAX_VALUE_BYTES - 2 * kept.len() - ENTRY_OVERHEAD_BYTES;
-        if rows.iter().any(|any| any.kind != 0 && any.row.value.len() > part_bytes_max) {
-            let why = "an element, or the consumer groups of a stream, of 8 MiB or more";
-            self.leave_out(database, key, why);
+        let part_bytes_max = MAX_VALUE_BYTES - 2 * stored_key.len() - ENTRY_OVERHEAD_BYTES;
+        if rows.iter().any(|any_row| any_row.kind != 0 && any_row.row.value.len() > part_bytes_max)
+        {
+            let reason = "an element, or the consumer groups of a stream, of 8 MiB or more";
+            self.leave_out(database, key, reason);
             return Vec::new();
         }
         self.keys += 1;
         rows
     }
 
-    fn leave_out(&mut self, database: u64, key: &[u8], why: &str) {
-        let shown = key.get(..KEY_BYTES_SHOWN).unwrap_or(key);
-        let more = if shown.len() < key.len() { "..." } else { "" };
-        let key = shown.escape_ascii();
-        self.left_out.push(format!("key \"{key}\"{more} of database {database}: {why}"));
+    fn leave_out(&mut self, database: u64, key: &[u8], reason: &str) {
+        let prefix = key.get(..KEY_BYTES_SHOWN).unwrap_or(key);
+        let ellipsis = if prefix.len() < key.len() { "..." } else { "" };
+        let key = prefix.escape_ascii();
+        self.left_out.push(format!("key \"{key}\"{ellipsis} of database {database}: {reason}"));
     }
 
     fn leave_out_library(&mut self, name: &[u8]) {
@@ -138,19 +139,27 @@ struct RowBuffer {
 
 impl RowBuffer {
     /// Adds rows, and flushes the buffer if it is full.
-    async fn add(&mut self, rows: Vec<AnyRow>, of: &str, loader: &mut BulkLoader) -> Result<()> {
-        self.bytes += rows.iter().map(|any| any.row.key.len() + any.row.value.len()).sum::<usize>();
+    async fn add(
+        &mut self,
+        rows: Vec<AnyRow>,
+        progress_suffix: &str,
+        loader: &mut BulkLoader,
+    ) -> Result<()> {
+        self.bytes += rows
+            .iter()
+            .map(|any_row| any_row.row.key.len() + any_row.row.value.len())
+            .sum::<usize>();
         self.rows.extend(rows);
         if self.rows.len() < ROWS && self.bytes < BYTES {
             return Ok(());
         }
-        self.write(of, loader).await
+        self.write(progress_suffix, loader).await
     }
 
-    async fn write(&mut self, of: &str, loader: &mut BulkLoader) -> Result<()> {
+    async fn write(&mut self, progress_suffix: &str, loader: &mut BulkLoader) -> Result<()> {
         let Self { rows, .. } = std::mem::take(self);
         let written = loader.add(rows).await?;
-        show(&format!("{written} {of}"));
+        show(&format!("{written} {progress_suffix}"));
         Ok(())
     }
 }

@@ -30,7 +30,7 @@ impl Shape {
     /// contradict an existing store.
     pub(super) fn of(args: &UpArgs) -> Result<Self> {
         match ExistingStore::look(&args.dir)? {
-            Some(found) => found.shape(args),
+            Some(existing) => existing.shape(args),
             None => new(args),
         }
     }
@@ -58,34 +58,34 @@ struct ExistingStore {
 impl ExistingStore {
     fn look(dir: &Path) -> Result<Option<Self>> {
         let path = |id: u64| dir.join(format!("node-{id}"));
-        let mut there = Vec::new();
+        let mut formatted = Vec::new();
         for id in 1..=NODES_MAX {
             if is_formatted(&path(id))? {
-                there.push(id);
+                formatted.push(id);
             }
         }
-        let Some(&last) = there.last() else { return Ok(None) };
-        let mut known = None;
-        for id in there {
-            known = match known {
+        let Some(&last) = formatted.last() else { return Ok(None) };
+        let mut bootstrap = None;
+        for id in formatted {
+            bootstrap = match bootstrap {
                 None => founded(&path(id))?,
-                known => known,
+                bootstrap => bootstrap,
             };
         }
-        Ok(Some(Self { dir: dir.display().to_string(), last, founded: known }))
+        Ok(Some(Self { dir: dir.display().to_string(), last, founded: bootstrap }))
     }
 
     fn shape(&self, args: &UpArgs) -> Result<Shape> {
-        let Self { dir, founded, .. } = self;
+        let Self { dir, founded: bootstrap, .. } = self;
         let nodes = self.nodes(args.nodes)?;
-        let (groups, replicas) = match founded {
-            Some(founded) => (founded.groups, founded.replicas),
+        let (groups, replicas) = match bootstrap {
+            Some(bootstrap) => (bootstrap.groups, bootstrap.replicas),
             None => (GROUPS as usize, REPLICAS as usize),
         };
-        if let Some(asked) = args.groups
-            && asked as usize != groups
+        if let Some(requested) = args.groups
+            && requested as usize != groups
         {
-            let began = match groups {
+            let original = match groups {
                 1 => "one group".to_owned(),
                 more => format!("{more} groups"),
             };
@@ -94,16 +94,16 @@ impl ExistingStore {
                 _ => "",
             };
             bail!(
-                "--groups {asked}, but the store in {dir} was created with {began}\nhint: omit \
+                "--groups {requested}, but the store in {dir} was created with {original}\nhint: omit \
                  --groups, and use {sharding}`kontiki cluster join` to add groups to an existing \
                  store; or choose another --dir"
             );
         }
-        if let Some(asked) = args.replicas
-            && asked as usize != replicas
+        if let Some(requested) = args.replicas
+            && requested as usize != replicas
         {
             bail!(
-                "--replicas {asked}, but the groups of the store in {dir} were created with \
+                "--replicas {requested}, but the groups of the store in {dir} were created with \
                  {replicas}\nhint: omit --replicas, or choose another --dir"
             );
         }
@@ -112,12 +112,12 @@ impl ExistingStore {
 
     /// Returns the node count. It includes initial members that lost their directory, for which
     /// `up` later prints a warning.
-    fn nodes(&self, asked: Option<u64>) -> Result<u64> {
-        let founders = self.founded.iter().flat_map(|founded| &founded.nodes);
-        let last = founders.map(|NodeId(id)| *id).max().unwrap_or(0).max(self.last);
-        match asked {
-            Some(asked) if asked != last => bail!(
-                "--nodes {asked}, but the store in {} has {last}\nhint: omit --nodes, and use \
+    fn nodes(&self, requested: Option<u64>) -> Result<u64> {
+        let initial_members = self.founded.iter().flat_map(|bootstrap| &bootstrap.nodes);
+        let last = initial_members.map(|NodeId(id)| *id).max().unwrap_or(0).max(self.last);
+        match requested {
+            Some(requested) if requested != last => bail!(
+                "--nodes {requested}, but the store in {} has {last}\nhint: omit --nodes, and use \
                  `kontiki node --join` to add a node; or choose another --dir",
                 self.dir
             ),
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
     use crate::cli::{Cli, Command};
 
-    fn shape(dir: &Path, words: &[&str]) -> Result<Shape> {
+    fn resolve(dir: &Path, words: &[&str]) -> Result<Shape> {
         let path = dir.to_str().expect("text");
         let words = ["kontiki", "up", "--dir", path].into_iter().chain(words.iter().copied());
         let Command::Up(args) = Cli::try_parse_from(words)?.command else { bail!("not up") };
@@ -148,40 +148,40 @@ mod tests {
     }
 
     #[test]
-    fn a_new_store_has_three_groups_unless_another_number_is_asked_for() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let is = |nodes, groups, replicas| Shape { nodes, groups, replicas };
-        assert_eq!(shape(dir.path(), &[]).expect("new"), is(3, 3, 3));
-        assert_eq!(shape(dir.path(), &["--groups", "1"]).expect("new"), is(3, 1, 3));
-        assert_eq!(shape(dir.path(), &["--nodes", "1"]).expect("new"), is(1, 3, 1));
-        let five = shape(dir.path(), &["--nodes", "5", "--replicas", "5"]);
-        assert_eq!(five.expect("new"), is(5, 3, 5));
-        assert!(shape(dir.path(), &["--nodes", "2", "--replicas", "3"]).is_err());
+    fn new_store_uses_flags_or_defaults() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let expected = |nodes, groups, replicas| Shape { nodes, groups, replicas };
+        assert_eq!(resolve(dir.path(), &[]).expect("new"), expected(3, 3, 3));
+        assert_eq!(resolve(dir.path(), &["--groups", "1"]).expect("new"), expected(3, 1, 3));
+        assert_eq!(resolve(dir.path(), &["--nodes", "1"]).expect("new"), expected(1, 3, 1));
+        let five = resolve(dir.path(), &["--nodes", "5", "--replicas", "5"]);
+        assert_eq!(five.expect("new"), expected(5, 3, 5));
+        assert!(resolve(dir.path(), &["--nodes", "2", "--replicas", "3"]).is_err());
     }
 
     #[test]
-    fn a_store_that_is_there_stays_as_it_is() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn existing_store_keeps_its_topology() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         make(dir.path(), 5, 3, 1);
-        let there = Shape { nodes: 5, groups: 1, replicas: 3 };
-        assert_eq!(shape(dir.path(), &[]).expect("there"), there);
+        let existing = Shape { nodes: 5, groups: 1, replicas: 3 };
+        assert_eq!(resolve(dir.path(), &[]).expect("exists"), existing);
         let same = ["--nodes", "5", "--groups", "1", "--replicas", "3"];
-        assert_eq!(shape(dir.path(), &same).expect("there"), there);
-        for (words, named) in [
+        assert_eq!(resolve(dir.path(), &same).expect("exists"), existing);
+        for (words, fragment) in [
             (["--groups", "3"], "created with one group"),
             (["--nodes", "3"], "has 5"),
             (["--replicas", "5"], "created with 3"),
         ] {
-            let refused = shape(dir.path(), &words).expect_err("it contradicts").to_string();
-            assert!(refused.contains(named) && refused.contains("hint:"), "{refused}");
+            let message = resolve(dir.path(), &words).expect_err("conflicting flag").to_string();
+            assert!(message.contains(fragment) && message.contains("hint:"), "{message}");
         }
     }
 
     #[test]
-    fn a_founder_whose_directory_is_gone_still_counts() {
-        let dir = tempfile::tempdir().expect("a folder");
+    fn counts_initial_member_without_directory() {
+        let dir = tempfile::tempdir().expect("create temp dir");
         make(dir.path(), 3, 3, 3);
         std::fs::remove_dir_all(dir.path().join("node-3")).expect("removed");
-        assert_eq!(shape(dir.path(), &[]).expect("there").nodes, 3);
+        assert_eq!(resolve(dir.path(), &[]).expect("exists").nodes, 3);
     }
 }

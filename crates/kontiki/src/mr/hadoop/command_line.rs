@@ -88,8 +88,8 @@ impl Line {
                 line.lazy_output |= option == "lazyOutput";
                 continue;
             }
-            if let Some((_, instead)) = REFUSED.iter().find(|(name, _)| *name == option) {
-                bail!("-{option} is not supported: {instead}");
+            if let Some((_, alternative)) = REFUSED.iter().find(|(name, _)| *name == option) {
+                bail!("-{option} is not supported: {alternative}");
             }
             let value = words.next().ok_or_else(|| anyhow!("-{option} needs a value"))?;
             line.take(option, value)?;
@@ -154,11 +154,11 @@ impl Line {
     }
 }
 
-fn one_of(option: &str, class: &str, known: &[&str]) -> Result<()> {
-    if known.contains(&class.rsplit('.').next().unwrap_or(class)) {
+fn one_of(option: &str, class: &str, supported: &[&str]) -> Result<()> {
+    if supported.contains(&class.rsplit('.').next().unwrap_or(class)) {
         return Ok(());
     }
-    bail!("-{option} {class} is not supported, only {}", known.join(" and "))
+    bail!("-{option} {class} is not supported, only {}", supported.join(" and "))
 }
 
 /// Returns the unqualified name if the command is a Java class, such as
@@ -166,16 +166,16 @@ fn one_of(option: &str, class: &str, known: &[&str]) -> Result<()> {
 pub(super) fn class(command: &str) -> Option<&str> {
     let (package, name) = command.rsplit_once('.')?;
     let is_package = package.contains('.')
-        && package.split('.').all(|part| part.starts_with(|it: char| it.is_ascii_lowercase()))
-        && package.chars().all(|it| it.is_ascii_alphanumeric() || "._".contains(it));
-    let is_name = name.starts_with(|it: char| it.is_ascii_uppercase())
-        && name.chars().all(|it| it.is_ascii_alphanumeric() || "_$".contains(it));
+        && package.split('.').all(|part| part.starts_with(|c: char| c.is_ascii_lowercase()))
+        && package.chars().all(|c| c.is_ascii_alphanumeric() || "._".contains(c));
+    let is_name = name.starts_with(|c: char| c.is_ascii_uppercase())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "_$".contains(c));
     (is_package && is_name).then_some(name)
 }
 
 /// Splits a command into words as Hadoop does: at spaces and quotes, without a shell.
 pub(super) fn words(command: &str) -> Vec<&str> {
-    let (mut words, mut begins, mut quote) = (Vec::new(), 0, None);
+    let (mut words, mut start, mut quote) = (Vec::new(), 0, None);
     for (at, character) in command.char_indices() {
         match (quote, character) {
             (None, '\'' | '"') => quote = Some(character),
@@ -183,10 +183,10 @@ pub(super) fn words(command: &str) -> Vec<&str> {
             (None, ' ') => {}
             _ => continue,
         }
-        words.push(command.get(begins..at).unwrap_or_default());
-        begins = at + character.len_utf8();
+        words.push(command.get(start..at).unwrap_or_default());
+        start = at + character.len_utf8();
     }
-    words.push(command.get(begins..).unwrap_or_default());
+    words.push(command.get(start..).unwrap_or_default());
     words.retain(|word| !word.is_empty());
     words
 }
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_understood_as_it_is_typed() {
+    fn parses_options() {
         let line = parse(
             "-D mapred.reduce.tasks=2 -Dmy.setting=x -files a.py#b.py,c -input /a,/b{1,2} -input /c /d \
              -output out -mapper b.py -reducer aggregate -cmdenv A=b=c -file /x/y.sh -numReduceTasks 3 \
@@ -219,7 +219,7 @@ mod tests {
             (line.settings.get("my.setting"), line.settings.get("other")),
             (Some("x"), Some("1"))
         );
-        for (wrong, expect) in [
+        for (input, expected) in [
             ("-input a", "-output is missing"),
             ("-output a", "-input is missing"),
             ("-input a -output b -mapper grep x", "`x` belongs to no option"),
@@ -233,25 +233,25 @@ mod tests {
             ),
             ("-input a -output", "-output needs a value"),
         ] {
-            let said = parse(wrong).expect_err(wrong).to_string();
-            assert!(said.contains(expect), "{wrong}: {said}");
+            let message = parse(input).expect_err(input).to_string();
+            assert!(message.contains(expected), "{input}: {message}");
         }
     }
 
     #[test]
-    fn commands_are_taken_apart_without_a_shell() {
-        for (command, expect) in [
+    fn splits_commands_without_shell() {
+        for (command, expected) in [
             ("awk -F '\t' '{print $1}'", &["awk", "-F", "\t", "{print $1}"][..]),
             ("a  \"b c\" d|e $HOME", &["a", "b c", "d|e", "$HOME"]),
             ("x 'it''s'", &["x", "it", "s"]),
             ("x '\"'", &["x", "\""]),
         ] {
-            assert_eq!(words(command), expect);
+            assert_eq!(words(command), expected);
         }
     }
 
     #[test]
-    fn classes_are_told_from_commands() {
+    fn recognizes_java_classes() {
         let lib = "org.apache.hadoop.mapred.lib.IdentityMapper";
         assert_eq!(class(lib), Some("IdentityMapper"));
         for command in ["map.py", "./a.b.C", "a.b.sh", "/bin/cat", "com.Main x", "IdentityMapper"] {

@@ -32,13 +32,14 @@ impl FsArgs<'_> {
 /// Runs a command. Like Hadoop, it continues with the next path after an error.
 pub(super) fn run(words: &[&str]) -> Result<()> {
     let Some((command, rest)) = words.split_first() else { bail!("Usage: fs {USAGE}") };
-    let count = rest.iter().take_while(|it| it.starts_with('-') && it.len() > 1).count();
+    let count = rest.iter().take_while(|word| word.starts_with('-') && word.len() > 1).count();
     let (options, paths) = rest.split_at(count);
-    let letter = |option: &&&str| **option != "-skipTrash";
-    let options = options.iter().filter(letter).map(|option| option.trim_start_matches('-'));
-    let mut given = FsArgs { options: options.collect(), paths: paths.to_vec() };
+    let is_letter_option = |option: &&&str| **option != "-skipTrash";
+    let options =
+        options.iter().filter(is_letter_option).map(|option| option.trim_start_matches('-'));
+    let mut args = FsArgs { options: options.collect(), paths: paths.to_vec() };
     let name = command.trim_start_matches('-');
-    let (name, also) = match name {
+    let (name, implied_options) = match name {
         "copyFromLocal" => ("put", ""),
         "copyToLocal" => ("get", ""),
         "text" => ("cat", ""),
@@ -46,30 +47,30 @@ pub(super) fn run(words: &[&str]) -> Result<()> {
         "rmr" => ("rm", "r"),
         name => (name, ""),
     };
-    given.options += also;
-    let files = Paths::of_environment()?;
+    args.options += implied_options;
+    let resolver = Paths::of_environment()?;
     let mut failed = false;
-    let mut report_error = |done: Result<()>| {
-        if let Err(error) = done {
+    let mut report_error = |result: Result<()>| {
+        if let Err(error) = result {
             print_stderr(format_args!("{name}: {}", crate::chain(&error)));
             failed = true;
         }
     };
-    if given.paths.is_empty() {
+    if args.paths.is_empty() {
         match name {
-            "ls" | "du" => given.paths.push("."),
+            "ls" | "du" => args.paths.push("."),
             _ => report_error(Err(anyhow::anyhow!("a path is missing"))),
         }
     }
     match name {
-        "put" | "get" | "mv" => report_error(move_all(&files, name, &given)),
+        "put" | "get" | "mv" => report_error(move_all(&resolver, name, &args)),
         "test" => {
-            let is_so = test(&files, &given)?;
-            return if is_so { Ok(()) } else { Err(AlreadyReported.into()) };
+            let is_true = test(&resolver, &args)?;
+            return if is_true { Ok(()) } else { Err(AlreadyReported.into()) };
         }
         "mkdir" | "ls" | "cat" | "rm" | "touchz" | "du" => {
-            for path in &given.paths {
-                report_error(one(&files, name, &given, path));
+            for path in &args.paths {
+                report_error(one(&resolver, name, &args, path));
             }
         }
         _ => bail!("-{name}: Unknown command\nhint: the supported commands are {USAGE}"),
@@ -77,209 +78,213 @@ pub(super) fn run(words: &[&str]) -> Result<()> {
     if failed { Err(AlreadyReported.into()) } else { Ok(()) }
 }
 
-fn one(files: &Paths, name: &str, given: &FsArgs<'_>, path: &str) -> Result<()> {
+fn one(resolver: &Paths, name: &str, args: &FsArgs<'_>, path: &str) -> Result<()> {
     match name {
-        "mkdir" => return make(&files.one(path)?, given.has('p')),
-        "touchz" => return touch(&files.one(path)?),
+        "mkdir" => return make(&resolver.one(path)?, args.has('p')),
+        "touchz" => return touch(&resolver.one(path)?),
         _ => {}
     }
-    let found = match files.all(path) {
-        Err(_) if name == "rm" && given.has('f') => return Ok(()),
-        found => found?,
+    let matched = match resolver.all(path) {
+        Err(_) if name == "rm" && args.has('f') => return Ok(()),
+        matched => matched?,
     };
-    for found in found {
-        if name == "rm" && files.is_root(&found.path) {
-            bail!("`{}': cannot remove the root", found.shown);
+    for matched in matched {
+        if name == "rm" && resolver.is_root(&matched.path) {
+            bail!("`{}': cannot remove the root", matched.shown);
         }
         match name {
-            "ls" => list(&found, given)?,
-            "du" => usage(&found, given.has('s'))?,
-            "cat" => cat(&found)?,
-            _ => remove(&found, given.has('r') || given.has('R'))?,
+            "ls" => list(&matched, args)?,
+            "du" => usage(&matched, args.has('s'))?,
+            "cat" => cat(&matched)?,
+            _ => remove(&matched, args.has('r') || args.has('R'))?,
         }
     }
     Ok(())
 }
 
-fn make(folder: &ResolvedPath, with_parents: bool) -> Result<()> {
-    let made = match with_parents {
-        true => fs::create_dir_all(&folder.path),
-        false => fs::create_dir(&folder.path),
+fn make(dir: &ResolvedPath, with_parents: bool) -> Result<()> {
+    let result = match with_parents {
+        true => fs::create_dir_all(&dir.path),
+        false => fs::create_dir(&dir.path),
     };
-    made.map_err(|error| hadoop_error(&error, folder))
+    result.map_err(|error| hadoop_error(&error, dir))
 }
 
 fn touch(file: &ResolvedPath) -> Result<()> {
-    if fs::metadata(&file.path).is_ok_and(|there| there.len() > 0 || there.is_dir()) {
+    if fs::metadata(&file.path).is_ok_and(|metadata| metadata.len() > 0 || metadata.is_dir()) {
         bail!("`{}': Not a zero-length file", file.shown);
     }
     File::create(&file.path).map(drop).map_err(|error| hadoop_error(&error, file))
 }
 
 /// Converts an I/O error to Hadoop's wording, which scripts match on.
-fn hadoop_error(error: &io::Error, of: &ResolvedPath) -> anyhow::Error {
-    let why = match error.kind() {
+fn hadoop_error(error: &io::Error, path: &ResolvedPath) -> anyhow::Error {
+    let message = match error.kind() {
         io::ErrorKind::NotFound => "No such file or directory".to_owned(),
         io::ErrorKind::AlreadyExists => "File exists".to_owned(),
         io::ErrorKind::IsADirectory => "Is a directory".to_owned(),
         _ => error.to_string(),
     };
-    anyhow::anyhow!("`{}': {why}", of.shown)
+    anyhow::anyhow!("`{}': {message}", path.shown)
 }
 
 /// Returns the display path of a directory entry.
-fn below(folder: &ResolvedPath, name: &OsStr) -> String {
-    let slash = if folder.shown.ends_with('/') { "" } else { "/" };
-    format!("{}{slash}{}", folder.shown, name.display())
+fn below(dir: &ResolvedPath, name: &OsStr) -> String {
+    let slash = if dir.shown.ends_with('/') { "" } else { "/" };
+    format!("{}{slash}{}", dir.shown, name.display())
 }
 
-fn children(folder: &ResolvedPath) -> Result<Vec<ResolvedPath>> {
-    let each = fs::read_dir(&folder.path).map_err(|error| hadoop_error(&error, folder))?;
-    let each = each.map(|entry| {
+fn children(dir: &ResolvedPath) -> Result<Vec<ResolvedPath>> {
+    let listing = fs::read_dir(&dir.path).map_err(|error| hadoop_error(&error, dir))?;
+    let listing = listing.map(|entry| {
         let entry = entry?;
         let name = entry.file_name();
-        let shown =
-            if folder.shown == "." { name.display().to_string() } else { below(folder, &name) };
+        let shown = if dir.shown == "." { name.display().to_string() } else { below(dir, &name) };
         Ok(ResolvedPath { path: entry.path(), shown })
     });
-    let mut all =
-        each.collect::<io::Result<Vec<_>>>().map_err(|error| hadoop_error(&error, folder))?;
-    all.sort_by(|one, two| one.path.cmp(&two.path));
-    Ok(all)
+    let mut entries =
+        listing.collect::<io::Result<Vec<_>>>().map_err(|error| hadoop_error(&error, dir))?;
+    entries.sort_by(|a, b| a.path.cmp(&b.path));
+    Ok(entries)
 }
 
-fn list(found: &ResolvedPath, given: &FsArgs<'_>) -> Result<()> {
-    let of = fs::symlink_metadata(&found.path).map_err(|error| hadoop_error(&error, found))?;
+fn list(entry: &ResolvedPath, args: &FsArgs<'_>) -> Result<()> {
+    let metadata =
+        fs::symlink_metadata(&entry.path).map_err(|error| hadoop_error(&error, entry))?;
     // Follow a symlink that was named explicitly, since it is known to stay within HDFS. Do not
     // follow those found while listing.
-    let is_folder = found.path.is_dir();
-    if !is_folder || given.has('d') {
-        return print(found, &of);
+    let is_dir = entry.path.is_dir();
+    if !is_dir || args.has('d') {
+        return print(entry, &metadata);
     }
-    let all = children(found)?;
-    if !given.has('R') && !all.is_empty() {
-        out(format_args!("Found {} items\n", all.len()))?;
+    let entries = children(entry)?;
+    if !args.has('R') && !entries.is_empty() {
+        out(format_args!("Found {} items\n", entries.len()))?;
     }
-    for child in all {
-        let of = fs::symlink_metadata(&child.path).map_err(|error| hadoop_error(&error, &child))?;
-        print(&child, &of)?;
-        if given.has('R') && of.is_dir() {
-            list(&child, given)?;
+    for child in entries {
+        let metadata =
+            fs::symlink_metadata(&child.path).map_err(|error| hadoop_error(&error, &child))?;
+        print(&child, &metadata)?;
+        if args.has('R') && metadata.is_dir() {
+            list(&child, args)?;
         }
     }
     Ok(())
 }
 
-fn print(found: &ResolvedPath, of: &Metadata) -> Result<()> {
-    let kind = if of.is_dir() { 'd' } else { '-' };
-    let rights: String = (0..9)
-        .map(|bit| if of.mode() >> (8 - bit) & 1 == 1 { b"rwx"[bit % 3] as char } else { '-' })
+fn print(entry: &ResolvedPath, metadata: &Metadata) -> Result<()> {
+    let kind = if metadata.is_dir() { 'd' } else { '-' };
+    let permissions: String = (0..9)
+        .map(
+            |bit| if metadata.mode() >> (8 - bit) & 1 == 1 { b"rwx"[bit % 3] as char } else { '-' },
+        )
         .collect();
-    let (copies, bytes) = if of.is_dir() { ("-", 0) } else { ("1", of.len()) };
-    let [year, month, day, hour, minute, _] = date(of.mtime());
-    let (owner, group) = (name("/etc/passwd", of.uid()), name("/etc/group", of.gid()));
+    let (replicas, bytes) = if metadata.is_dir() { ("-", 0) } else { ("1", metadata.len()) };
+    let [year, month, day, hour, minute, _] = date(metadata.mtime());
+    let (owner, group) = (name("/etc/passwd", metadata.uid()), name("/etc/group", metadata.gid()));
     out(format_args!(
-        "{kind}{rights}   {copies} {owner} {group} {bytes:>10} {year}-{month:02}-{day:02} \
+        "{kind}{permissions}   {replicas} {owner} {group} {bytes:>10} {year}-{month:02}-{day:02} \
          {hour:02}:{minute:02} {}\n",
-        found.shown
+        entry.shown
     ))
 }
 
 /// Returns the name of a user or group, falling back to its id.
-fn name(list: &str, id: u32) -> String {
-    let list = fs::read_to_string(list).unwrap_or_default();
+fn name(database: &str, id: u32) -> String {
+    let database = fs::read_to_string(database).unwrap_or_default();
     let id = id.to_string();
-    let named = list.lines().find(|line| line.split(':').nth(2) == Some(&id));
-    named.and_then(|line| line.split(':').next()).unwrap_or(&id).to_owned()
+    let entry = database.lines().find(|line| line.split(':').nth(2) == Some(&id));
+    entry.and_then(|line| line.split(':').next()).unwrap_or(&id).to_owned()
 }
 
 fn size(path: &Path) -> io::Result<u64> {
-    let of = fs::symlink_metadata(path)?;
-    if !of.is_dir() {
-        return Ok(of.len());
+    let metadata = fs::symlink_metadata(path)?;
+    if !metadata.is_dir() {
+        return Ok(metadata.len());
     }
     fs::read_dir(path)?.map(|entry| size(&entry?.path())).sum()
 }
 
-fn usage(found: &ResolvedPath, as_one: bool) -> Result<()> {
-    let each = match !as_one && found.path.is_dir() {
-        true => children(found)?,
-        false => vec![found.clone()],
+fn usage(entry: &ResolvedPath, summarize: bool) -> Result<()> {
+    let entries = match !summarize && entry.path.is_dir() {
+        true => children(entry)?,
+        false => vec![entry.clone()],
     };
-    for found in each {
-        let bytes = size(&found.path).map_err(|error| hadoop_error(&error, &found))?;
+    for entry in entries {
+        let bytes = size(&entry.path).map_err(|error| hadoop_error(&error, &entry))?;
         // The second column includes all replicas, and there is only one.
-        out(format_args!("{bytes}  {bytes}  {}\n", found.shown))?;
+        out(format_args!("{bytes}  {bytes}  {}\n", entry.shown))?;
     }
     Ok(())
 }
 
-fn cat(found: &ResolvedPath) -> Result<()> {
-    if found.path.is_dir() {
-        bail!("`{}': Is a directory", found.shown);
+fn cat(entry: &ResolvedPath) -> Result<()> {
+    if entry.path.is_dir() {
+        bail!("`{}': Is a directory", entry.shown);
     }
-    let mut file = File::open(&found.path).map_err(|error| hadoop_error(&error, found))?;
+    let mut file = File::open(&entry.path).map_err(|error| hadoop_error(&error, entry))?;
     match io::copy(&mut file, &mut stdout().lock()) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(hadoop_error(&error, found)),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(hadoop_error(&error, entry)),
         _ => Ok(()),
     }
 }
 
-fn remove(found: &ResolvedPath, with_folders: bool) -> Result<()> {
-    let of = fs::symlink_metadata(&found.path).map_err(|error| hadoop_error(&error, found))?;
-    let removed = match (of.is_dir(), with_folders) {
-        (true, false) => bail!("`{}': Is a directory", found.shown),
+fn remove(entry: &ResolvedPath, recursive: bool) -> Result<()> {
+    let metadata =
+        fs::symlink_metadata(&entry.path).map_err(|error| hadoop_error(&error, entry))?;
+    let removed = match (metadata.is_dir(), recursive) {
+        (true, false) => bail!("`{}': Is a directory", entry.shown),
         // This removes symlinks, not their targets.
-        (true, true) => fs::remove_dir_all(&found.path),
-        (false, _) => fs::remove_file(&found.path),
+        (true, true) => fs::remove_dir_all(&entry.path),
+        (false, _) => fs::remove_file(&entry.path),
     };
-    removed.map_err(|error| hadoop_error(&error, found))?;
-    out(format_args!("Deleted {}\n", found.shown))
+    removed.map_err(|error| hadoop_error(&error, entry))?;
+    out(format_args!("Deleted {}\n", entry.shown))
 }
 
-fn test(files: &Paths, given: &FsArgs<'_>) -> Result<bool> {
-    let path = given.paths.first().copied().unwrap_or_default();
-    let Ok(found) = files.all(path) else { return Ok(false) };
-    let of = found.first().and_then(|found| fs::metadata(&found.path).ok());
-    Ok(of.is_some_and(|of| match given.options.as_str() {
-        "d" => of.is_dir(),
-        "f" => of.is_file(),
-        "z" => of.len() == 0,
-        "s" => of.len() > 0,
+fn test(resolver: &Paths, args: &FsArgs<'_>) -> Result<bool> {
+    let path = args.paths.first().copied().unwrap_or_default();
+    let Ok(matched) = resolver.all(path) else { return Ok(false) };
+    let metadata = matched.first().and_then(|matched| fs::metadata(&matched.path).ok());
+    Ok(metadata.is_some_and(|metadata| match args.options.as_str() {
+        "d" => metadata.is_dir(),
+        "f" => metadata.is_file(),
+        "z" => metadata.len() == 0,
+        "s" => metadata.len() > 0,
         _ => true,
     }))
 }
 
 /// Implements `put`, `get` and `mv`. The last path is the destination. If it is a directory, the
 /// sources are placed inside it.
-fn move_all(files: &Paths, name: &str, given: &FsArgs<'_>) -> Result<()> {
-    let (to, from) = match given.paths.split_last() {
+fn move_all(resolver: &Paths, name: &str, args: &FsArgs<'_>) -> Result<()> {
+    let (to, from) = match args.paths.split_last() {
         Some((to, from)) if !from.is_empty() => (*to, from),
-        Some((one, _)) if name == "put" => (".", std::slice::from_ref(one)),
+        Some((source, _)) if name == "put" => (".", std::slice::from_ref(source)),
         _ => bail!("a path is missing"),
     };
     let local = |path: &str| ResolvedPath {
         path: path.strip_prefix("file://").unwrap_or(path).into(),
         shown: path.to_owned(),
     };
-    let to = if name == "get" { local(to) } else { files.one(to)? };
+    let to = if name == "get" { local(to) } else { resolver.one(to)? };
     let mut sources = Vec::new();
     for from in from {
         match name {
             "put" => sources.push(local(from)),
-            _ => sources.extend(files.all(from)?),
+            _ => sources.extend(resolver.all(from)?),
         }
     }
-    let into = to.path.is_dir();
-    if sources.len() > 1 && !into {
+    let is_into_dir = to.path.is_dir();
+    if sources.len() > 1 && !is_into_dir {
         bail!("`{}': No such file or directory", to.shown);
     }
     for from in sources {
-        let target = match from.path.file_name().filter(|_| into) {
+        let target = match from.path.file_name().filter(|_| is_into_dir) {
             Some(name) => ResolvedPath { path: to.path.join(name), shown: below(&to, name) },
             None => to.clone(),
         };
-        if fs::symlink_metadata(&target.path).is_ok() && !given.has('f') {
+        if fs::symlink_metadata(&target.path).is_ok() && !args.has('f') {
             bail!("`{}': File exists", target.shown);
         }
         match name {
@@ -303,16 +308,18 @@ fn copy(from: &ResolvedPath, to: &ResolvedPath) -> Result<()> {
         return Ok(());
     }
     let name = to.path.file_name().unwrap_or_default().display();
-    let half = to.path.with_file_name(format!(".{name}._COPYING_"));
+    let temporary = to.path.with_file_name(format!(".{name}._COPYING_"));
     let copied = match from.shown.as_str() {
-        "-" => File::create(&half).and_then(|mut file| io::copy(&mut stdin().lock(), &mut file)),
+        "-" => {
+            File::create(&temporary).and_then(|mut file| io::copy(&mut stdin().lock(), &mut file))
+        }
         _ => {
             let mut source = File::open(&from.path).map_err(|error| hadoop_error(&error, from))?;
-            File::create(&half).and_then(|mut file| io::copy(&mut source, &mut file))
+            File::create(&temporary).and_then(|mut file| io::copy(&mut source, &mut file))
         }
     };
-    copied.and_then(|_| fs::rename(&half, &to.path)).map_err(|error| {
-        let _ = fs::remove_file(&half);
+    copied.and_then(|_| fs::rename(&temporary, &to.path)).map_err(|error| {
+        let _ = fs::remove_file(&temporary);
         hadoop_error(&error, to)
     })
 }

@@ -44,8 +44,8 @@ impl FrontEndJob for Job {
         files.iter().try_for_each(|file| self.paths.check(path_of(&file.name)))
     }
 
-    fn report_stats(&self, figures: JobStats<'_>) {
-        match figures {
+    fn report_stats(&self, stats: JobStats<'_>) {
+        match stats {
             JobStats::Local(summary) => report::of_summary(summary),
             JobStats::Cluster(status) => report::of_status(status),
         }
@@ -84,15 +84,15 @@ pub(super) fn run(options: &[String]) -> Result<()> {
     Ok(())
 }
 
-fn not_done(why: &str) -> Result<()> {
-    report::log("ERROR", "streaming.StreamJob", why);
+fn not_done(message: &str) -> Result<()> {
+    report::log("ERROR", "streaming.StreamJob", message);
     print_stderr(format_args!("Streaming Command Failed!"));
     Err(AlreadyReported.into())
 }
 
 /// Extracts the task from an error message, in Hadoop's format: `r_000003` for `reduce 3`.
 fn failed_task(error: &str) -> String {
-    let mut words = error.split(|it: char| !it.is_alphanumeric());
+    let mut words = error.split(|c: char| !c.is_alphanumeric());
     let kind = words.find(|word| ["map", "reduce"].contains(word)).unwrap_or("map");
     let number = words.next().and_then(|number| number.parse::<u32>().ok()).unwrap_or_default();
     format!("{}_{number:06}", kind.get(..1).unwrap_or("m"))
@@ -117,8 +117,9 @@ fn planned(options: &[String], id: &str) -> Result<(RunArgs, String)> {
         match url(input) {
             Some(url) => args.input.push(url.into()),
             None => {
-                let found = paths.all(input).with_context(|| format!("-input {input}"))?;
-                args.input.extend(found.into_iter().map(|found| found.path.into_os_string()));
+                let resolved = paths.all(input).with_context(|| format!("-input {input}"))?;
+                args.input
+                    .extend(resolved.into_iter().map(|resolved| resolved.path.into_os_string()));
             }
         }
     }
@@ -157,16 +158,16 @@ fn url(path: &str) -> Option<String> {
 
 /// Resolves the output directory, which must not exist unless a killed run left it behind.
 fn new_folder(paths: &Paths, output: &str) -> Result<PathBuf> {
-    let folder = paths.one(output).with_context(|| format!("-output {output}"))?.path;
-    if fs::symlink_metadata(&folder).is_ok() && !is_incomplete(&folder) {
+    let dir = paths.one(output).with_context(|| format!("-output {output}"))?.path;
+    if fs::symlink_metadata(&dir).is_ok() && !is_incomplete(&dir) {
         bail!("Output directory {output} already exists");
     }
-    Ok(folder)
+    Ok(dir)
 }
 
 /// Removes empty output files, for `-lazyOutput`.
-fn remove_empty(folder: &Path) -> Result<()> {
-    for output in in_order(folder)? {
+fn remove_empty(dir: &Path) -> Result<()> {
+    for output in in_order(dir)? {
         let output = path_of(&output);
         if fs::metadata(output).is_ok_and(|output| output.len() == 0) {
             fs::remove_file(output).context("cannot remove an empty output")?;
@@ -198,8 +199,8 @@ fn commands(line: &Line, paths: &Paths, reduces: u32, id: &str, output: &Path) -
         }
         let program = words.first_mut().ok_or_else(|| anyhow!("-{option} is empty"))?;
         // Shipped files are in the command's working directory.
-        let packed = line.packed.iter().find(|packed| is_same(packed, program));
-        if let Some(name) = packed.and_then(|packed| packed.rsplit('/').next()) {
+        let local_file = line.packed.iter().find(|local_file| is_same(local_file, program));
+        if let Some(name) = local_file.and_then(|local_file| local_file.rsplit('/').next()) {
             *program = name;
         }
         if !files.iter().any(|file| file.is_meant_by(program)) {
@@ -244,7 +245,7 @@ fn commands(line: &Line, paths: &Paths, reduces: u32, id: &str, output: &Path) -
 
 /// Reads the files to ship with the job, and marks them executable.
 fn shipped(line: &Line, paths: &Paths) -> Result<Vec<ShippedFile>> {
-    let mut named: Vec<(PathBuf, Option<&str>)> = Vec::new();
+    let mut files_to_ship: Vec<(PathBuf, Option<&str>)> = Vec::new();
     for uri in &line.files {
         let (path, name) = match uri.rsplit_once('#') {
             Some((path, name)) => (path, Some(name)),
@@ -252,23 +253,24 @@ fn shipped(line: &Line, paths: &Paths) -> Result<Vec<ShippedFile>> {
         };
         // A path without a scheme is always local here, regardless of the default file system.
         let path = if path.contains(':') { paths.one(path)?.path } else { path.into() };
-        named.push((path, name));
+        files_to_ship.push((path, name));
     }
-    named.extend(line.packed.iter().map(|path| (path.into(), None)));
-    let files = ShippedFile::read_as(named.iter().map(|(path, name)| (path.as_path(), *name)));
+    files_to_ship.extend(line.packed.iter().map(|path| (path.into(), None)));
+    let files =
+        ShippedFile::read_as(files_to_ship.iter().map(|(path, name)| (path.as_path(), *name)));
     let files = files.map_err(|error| anyhow!(error))?;
     Ok(files.into_iter().map(ShippedFile::executable).collect())
 }
 
-fn is_same(one: &str, two: &str) -> bool {
+fn is_same(a: &str, b: &str) -> bool {
     let path = |path: &str| fs::canonicalize(path).ok();
-    path(one).is_some_and(|one| path(two) == Some(one))
+    path(a).is_some_and(|a| path(b) == Some(a))
 }
 
 /// Quotes a word for the shell.
 fn quoted(word: &str) -> String {
-    let plain = |it: char| it.is_alphanumeric() || "/._-+=:,@%".contains(it);
-    match word.chars().all(plain) {
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:,@%".contains(c);
+    match word.chars().all(is_plain) {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', "'\\''")),
     }

@@ -44,7 +44,7 @@ pub(crate) struct AlreadyReported;
 
 impl fmt::Display for AlreadyReported {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("it failed")
+        f.write_str("command failed")
     }
 }
 

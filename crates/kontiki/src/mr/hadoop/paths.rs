@@ -47,14 +47,14 @@ impl Paths {
     /// Creates a resolver from the environment. Without `KONTIKI_HDFS`, paths without a scheme are
     /// local, as in an unconfigured Hadoop.
     pub(super) fn of_environment() -> Result<Self> {
-        let hdfs = match std::env::var_os(ROOT_VARIABLE).filter(|folder| !folder.is_empty()) {
+        let hdfs = match std::env::var_os(ROOT_VARIABLE).filter(|dir| !dir.is_empty()) {
             None => None,
-            Some(folder) => {
-                let shown = folder.display();
-                let canonical = fs::canonicalize(&folder).with_context(|| {
+            Some(dir) => {
+                let display = dir.display();
+                let canonical = fs::canonicalize(&dir).with_context(|| {
                     format!(
-                        "{ROOT_VARIABLE} is not a directory: {shown}\n\
-                             hint: create it with `mkdir -p {shown}`"
+                        "{ROOT_VARIABLE} is not a directory: {display}\n\
+                             hint: create it with `mkdir -p {display}`"
                     )
                 });
                 Some(canonical?)
@@ -123,15 +123,15 @@ impl Paths {
 
     /// Returns the existing paths that a path or glob pattern matches, in byte order.
     pub(super) fn all(&self, text: &str) -> Result<Vec<ResolvedPath>> {
-        let mut all = Vec::new();
+        let mut matched = Vec::new();
         for text in braces(text) {
             let parsed = self.parsed(&text)?;
-            let is_there = fs::symlink_metadata(&parsed.path).is_ok();
-            if is_there || !text.contains(['*', '?', '[']) {
-                if !is_there {
+            let exists = fs::symlink_metadata(&parsed.path).is_ok();
+            if exists || !text.contains(['*', '?', '[']) {
+                if !exists {
                     bail!("`{text}': No such file or directory");
                 }
-                all.push(self.one(&text)?);
+                matched.push(self.one(&text)?);
                 continue;
             }
             let rest = parsed.path.strip_prefix(&parsed.root).unwrap_or(&parsed.path);
@@ -143,12 +143,12 @@ impl Paths {
             }
             for path in found {
                 let path = PathBuf::from(OsString::from_vec(path));
-                let shown = parsed.show(&path);
-                stays_in(&parsed.root, &path, &shown)?;
-                all.push(ResolvedPath { path, shown });
+                let display = parsed.show(&path);
+                stays_in(&parsed.root, &path, &display)?;
+                matched.push(ResolvedPath { path, shown: display });
             }
         }
-        Ok(all)
+        Ok(matched)
     }
 
     /// Returns whether the path is the HDFS root or the local root.
@@ -169,10 +169,10 @@ impl Paths {
 
 impl ParsedPath {
     fn show(&self, path: &Path) -> String {
-        let below = |folder: &Path| path.strip_prefix(folder).ok().map(Path::display);
-        match below(&self.home).filter(|_| self.is_relative) {
+        let relative_to = |dir: &Path| path.strip_prefix(dir).ok().map(Path::display);
+        match relative_to(&self.home).filter(|_| self.is_relative) {
             Some(rest) => rest.to_string(),
-            None => match below(&self.root) {
+            None => match relative_to(&self.root) {
                 Some(rest) => format!("{}/{rest}", self.scheme),
                 None => path.display().to_string(),
             },
@@ -181,16 +181,17 @@ impl ParsedPath {
 }
 
 /// Checks that no symlink in `path` escapes `root`. The path's last components need not exist.
-fn stays_in(root: &Path, path: &Path, shown: &str) -> Result<()> {
+fn stays_in(root: &Path, path: &Path, display: &str) -> Result<()> {
     let mut ancestors = path.ancestors();
-    let is_there = |path: &&Path| match fs::symlink_metadata(path) {
+    let exists = |path: &&Path| match fs::symlink_metadata(path) {
         Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
         Ok(_) => true,
     };
-    let Some(there) = ancestors.find(is_there) else { return Ok(()) };
-    let leads = fs::canonicalize(there).with_context(|| format!("`{shown}': dangling symlink"))?;
-    if !leads.starts_with(root) {
-        bail!("`{shown}': a link that leads out of HDFS");
+    let Some(existing) = ancestors.find(exists) else { return Ok(()) };
+    let target =
+        fs::canonicalize(existing).with_context(|| format!("`{display}': dangling symlink"))?;
+    if !target.starts_with(root) {
+        bail!("`{display}': a link that leads out of HDFS");
     }
     Ok(())
 }
@@ -233,9 +234,9 @@ fn braces(text: &str) -> Vec<String> {
         Some((text.get(..open)?, text.get(open + 1..open + close)?, text.get(open + close + 1..)?))
     };
     let Some((before, inner, after)) = parts() else { return vec![text.to_owned()] };
-    let each =
+    let expansions =
         list(inner).into_iter().flat_map(|choice| braces(&format!("{before}{choice}{after}")));
-    each.collect()
+    expansions.collect()
 }
 
 #[cfg(test)]
@@ -249,20 +250,20 @@ mod tests {
     }
 
     #[test]
-    fn no_path_leads_out_of_its_folder() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let folder = fs::canonicalize(folder.path()).expect("a path");
-        let root = folder.join("hdfs[1]");
-        for made in ["hdfs[1]/a/b", "hdfs[1]/user/ann", "outside"] {
-            fs::create_dir_all(folder.join(made)).expect("made");
+    fn paths_cannot_escape_root() {
+        let dir = tempfile::tempdir().expect("create temp dir");
+        let dir = fs::canonicalize(dir.path()).expect("a path");
+        let root = dir.join("hdfs[1]");
+        for subdir in ["hdfs[1]/a/b", "hdfs[1]/user/ann", "outside"] {
+            fs::create_dir_all(dir.join(subdir)).expect("create dir");
         }
-        fs::write(folder.join("outside/secret"), "").expect("written");
+        fs::write(dir.join("outside/secret"), "").expect("written");
         fs::write(root.join("a/part-0"), "").expect("written");
-        symlink(folder.join("outside"), root.join("a/out")).expect("linked");
-        symlink(folder.join("outside/new"), root.join("a/dangling")).expect("linked");
+        symlink(dir.join("outside"), root.join("a/out")).expect("linked");
+        symlink(dir.join("outside/new"), root.join("a/dangling")).expect("linked");
         symlink("../a", root.join("a/in")).expect("linked");
         let paths = paths(&root);
-        for (text, leads) in [
+        for (text, target) in [
             ("/a", "a"),
             ("hdfs:///a/b/../x", "a/x"),
             ("hdfs://host:8020/a", "a"),
@@ -271,7 +272,7 @@ mod tests {
             ("/a/in/b", "a/in/b"),
             ("/a/new/deep", "a/new/deep"),
         ] {
-            assert_eq!(paths.one(text).expect(text).path, root.join(leads), "{text}");
+            assert_eq!(paths.one(text).expect(text).path, root.join(target), "{text}");
         }
         for bad in [
             "/..",
@@ -296,7 +297,7 @@ mod tests {
         assert_eq!(all("/user/*"), ["/user/ann"]);
         fs::write(root.join("user/ann/x"), "").expect("written");
         assert_eq!(all("*"), ["x"]);
-        let outside = folder.join("outside/secret");
+        let outside = dir.join("outside/secret");
         let local = format!("file://{}", outside.display());
         assert_eq!(paths.one(&local).expect("a file").path, outside);
         let none = Paths { hdfs: None, plain_is_hdfs: false, user: "ann".to_owned() };
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_and_braces_are_taken_apart() {
+    fn splits_lists_and_expands_braces() {
         assert_eq!(list("a,{b,c}d,,e"), ["a", "{b,c}d", "e"]);
         assert_eq!(braces("x{a,b{1,2}}y"), ["xay", "xb1y", "xb2y"]);
         assert_eq!(braces("x{a"), ["x{a"]);

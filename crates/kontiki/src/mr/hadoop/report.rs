@@ -30,12 +30,12 @@ pub(super) fn print_stderr(line: std::fmt::Arguments<'_>) {
 }
 
 /// Prints a line in Hadoop's log format.
-pub(super) fn log(level: &str, who: &str, message: &str) {
+pub(super) fn log(level: &str, logger: &str, message: &str) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let [year, month, day, hour, minute, second] = date(now.as_secs() as i64);
     let milliseconds = now.subsec_millis();
     print_stderr(format_args!(
-        "{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02},{milliseconds:03} {level} {who}: \
+        "{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02},{milliseconds:03} {level} {logger}: \
          {message}"
     ));
 }
@@ -46,7 +46,7 @@ type FrameworkCounters = [(&'static str, i64); 8];
 /// Logs the counters of a local job.
 pub(super) fn of_summary(summary: &Summary) {
     let (map, reduce) = (&summary.map, &summary.reduce);
-    let figures = [
+    let framework = [
         ("Map input records", map.input_records),
         ("Map output records", if map.emitted > 0 { map.emitted } else { map.output_records }),
         ("Map output bytes", map.emitted_bytes),
@@ -56,49 +56,53 @@ pub(super) fn of_summary(summary: &Summary) {
         ("Reduce output records", reduce.output_records),
         ("Spilled Records", map.records),
     ];
-    let figures = figures.map(|(name, sum)| (name, i64::try_from(sum).unwrap_or(i64::MAX)));
-    log_counters(&figures, users(summary));
+    let framework = framework.map(|(name, sum)| (name, i64::try_from(sum).unwrap_or(i64::MAX)));
+    log_counters(&framework, users(summary));
 }
 
 /// Logs the counters of a job that a coordinator ran.
 pub(super) fn of_status(status: &JobStatus) {
-    let each = status.counters.iter();
-    let ours = |name: &str| {
-        let found = each.clone().find(|it| it.group == "kontiki" && it.name == name);
+    let all_counters = status.counters.iter();
+    let builtin = |name: &str| {
+        let found =
+            all_counters.clone().find(|entry| entry.group == "kontiki" && entry.name == name);
         found.map_or(0, |counter| counter.sum)
     };
-    let emitted = ours("map_emitted");
-    let figures = [
-        ("Map input records", ours("map_input_records")),
-        ("Map output records", if emitted > 0 { emitted } else { ours("map_output_records") }),
-        ("Map output bytes", ours("map_emitted_bytes")),
-        ("Reduce shuffle bytes", ours("reduce_fetched_bytes")),
-        ("Reduce input groups", ours("reduce_keys")),
-        ("Reduce input records", ours("reduce_records")),
-        ("Reduce output records", ours("reduce_output_records")),
-        ("Spilled Records", ours("map_records")),
+    let emitted = builtin("map_emitted");
+    let framework = [
+        ("Map input records", builtin("map_input_records")),
+        ("Map output records", if emitted > 0 { emitted } else { builtin("map_output_records") }),
+        ("Map output bytes", builtin("map_emitted_bytes")),
+        ("Reduce shuffle bytes", builtin("reduce_fetched_bytes")),
+        ("Reduce input groups", builtin("reduce_keys")),
+        ("Reduce input records", builtin("reduce_records")),
+        ("Reduce output records", builtin("reduce_output_records")),
+        ("Spilled Records", builtin("map_records")),
     ];
-    let users = each.clone().filter(|counter| counter.group != "kontiki");
-    log_counters(&figures, users.map(|counter| (&*counter.group, &*counter.name, counter.sum)));
+    let user_defined = all_counters.clone().filter(|counter| counter.group != "kontiki");
+    log_counters(
+        &framework,
+        user_defined.map(|counter| (&*counter.group, &*counter.name, counter.sum)),
+    );
 }
 
 fn log_counters<'a>(
-    figures: &FrameworkCounters,
-    users: impl Iterator<Item = (&'a str, &'a str, i64)>,
+    framework: &FrameworkCounters,
+    user_defined: impl Iterator<Item = (&'a str, &'a str, i64)>,
 ) {
-    log("INFO", "mapreduce.Job", &counters(figures, users));
+    log("INFO", "mapreduce.Job", &counters(framework, user_defined));
 }
 
 fn counters<'a>(
-    figures: &FrameworkCounters,
-    users: impl Iterator<Item = (&'a str, &'a str, i64)>,
+    framework: &FrameworkCounters,
+    user_defined: impl Iterator<Item = (&'a str, &'a str, i64)>,
 ) -> String {
     let mut text = "\n\tMap-Reduce Framework".to_owned();
-    for (name, sum) in figures {
+    for (name, sum) in framework {
         text += &format!("\n\t\t{name}={sum}");
     }
-    let (mut last, mut count) = ("", figures.len());
-    for (group, name, sum) in users {
+    let (mut last, mut count) = ("", framework.len());
+    for (group, name, sum) in user_defined {
         if group != last {
             text += &format!("\n\t{group}");
             last = group;
@@ -114,18 +118,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dates_and_counters_are_written_as_hadoop_has_them() {
-        for (seconds, expect) in [
+    fn formats_dates_and_counters_like_hadoop() {
+        for (seconds, expected) in [
             (0, [1970, 1, 1, 0, 0, 0]),
             (951_782_399, [2000, 2, 28, 23, 59, 59]),
             (951_782_400, [2000, 2, 29, 0, 0, 0]),
             (1_798_761_599, [2026, 12, 31, 23, 59, 59]),
             (-1, [1969, 12, 31, 23, 59, 59]),
         ] {
-            assert_eq!(date(seconds), expect);
+            assert_eq!(date(seconds), expected);
         }
-        let figures = [("Map input records", 1); 8];
-        let text = counters(&figures, [("g", "a", 2), ("g", "b", -3), ("h", "a", 4)].into_iter());
+        let framework = [("Map input records", 1); 8];
+        let text = counters(&framework, [("g", "a", 2), ("g", "b", -3), ("h", "a", 4)].into_iter());
         assert!(
             text.starts_with("Counters: 11\n\tMap-Reduce Framework\n\t\tMap input records=1\n")
         );

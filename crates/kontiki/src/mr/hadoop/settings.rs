@@ -62,8 +62,8 @@ impl Settings {
     }
 
     pub(super) fn set(&mut self, name: &str, value: &str) {
-        let renamed = RENAMED.iter().find(|(_, before)| *before == name);
-        let name = renamed.map_or(name, |(today, _)| today);
+        let renamed = RENAMED.iter().find(|(_, deprecated)| *deprecated == name);
+        let name = renamed.map_or(name, |(current, _)| current);
         self.0.insert(name.to_owned(), value.to_owned());
     }
 
@@ -82,11 +82,11 @@ impl Settings {
 
     /// Rejects unsupported property values.
     pub(super) fn check(&self) -> Result<()> {
-        for (name, fine, why) in REFUSED {
+        for (name, accepted, reason) in REFUSED {
             if let Some(value) = self.get(name)
-                && !fine.contains(&value.to_lowercase().as_str())
+                && !accepted.contains(&value.to_lowercase().as_str())
             {
-                bail!("-D {name}={value} is not supported: {why}");
+                bail!("-D {name}={value} is not supported: {reason}");
             }
         }
         Ok(())
@@ -95,17 +95,20 @@ impl Settings {
     /// Returns all properties as the environment variables that Hadoop passes to commands, under
     /// both old and new names.
     pub(super) fn variables(&self) -> Vec<(String, String)> {
-        let before = |name: &String| {
-            RENAMED.iter().find(|(today, _)| today == name).map(|(_, before)| (*before).to_owned())
+        let deprecated = |name: &String| {
+            RENAMED
+                .iter()
+                .find(|(current, _)| current == name)
+                .map(|(_, deprecated)| (*deprecated).to_owned())
         };
         let variable = |name: &str| -> String {
-            name.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '_' }).collect()
+            name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect()
         };
-        let each = self.0.iter().flat_map(|(name, value)| {
-            let names = [Some(name.clone()), before(name)].into_iter().flatten();
+        let variables = self.0.iter().flat_map(|(name, value)| {
+            let names = [Some(name.clone()), deprecated(name)].into_iter().flatten();
             names.map(move |name| (variable(&name), value.clone()))
         });
-        each.collect()
+        variables.collect()
     }
 }
 
@@ -114,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn old_and_new_names_mean_the_same() {
+    fn deprecated_names_are_aliases() {
         let mut settings = Settings::default();
         settings.add("mapred.reduce.tasks=3").expect("a setting");
         settings.add("my.own-one=a=b").expect("a setting");

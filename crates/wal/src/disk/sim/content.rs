@@ -95,7 +95,7 @@ impl Content {
         let keep_length = random.below(2) == 0;
         self.settle(
             |new, old| tear(new, old, random),
-            |durable, now| if keep_length { now } else { durable },
+            |durable, current| if keep_length { current } else { durable },
         );
     }
 

@@ -19,7 +19,7 @@ fn content(disk: &SimDisk) -> Vec<u8> {
 }
 
 #[test]
-fn a_crash_loses_what_was_not_synced_and_nothing_else() {
+fn crash_loses_unsynced_data() {
     let (disk, file) = disk_with_synced(b"old");
     file.write_at(b"newer", 0).unwrap();
     let after = disk.crash(Crash::LoseAll);
@@ -28,14 +28,14 @@ fn a_crash_loses_what_was_not_synced_and_nothing_else() {
 }
 
 #[test]
-fn an_orderly_end_keeps_everything() {
+fn clean_shutdown_keeps_everything() {
     let (disk, file) = disk_with_synced(b"old");
     file.write_at(b"newer", 0).unwrap();
     assert_eq!(content(&disk.crash(Crash::KeepAll)), b"newer");
 }
 
 #[test]
-fn a_kill_keeps_what_a_power_loss_then_takes() {
+fn kill_keeps_unsynced_data_until_power_loss() {
     let (disk, file) = disk_with_synced(b"old");
     file.write_at(b"newer", 0).unwrap();
     let disk = disk.crash(Crash::Kill(1));
@@ -45,7 +45,7 @@ fn a_kill_keeps_what_a_power_loss_then_takes() {
 }
 
 #[test]
-fn a_page_whose_sync_failed_may_be_read_in_its_old_state_after_a_kill() {
+fn failed_sync_may_revert_page_after_kill() {
     let mut seen = std::collections::BTreeSet::new();
     for seed in 0..32 {
         let (disk, file) = disk_with_synced(b"old");
@@ -61,7 +61,7 @@ fn a_page_whose_sync_failed_may_be_read_in_its_old_state_after_a_kill() {
 }
 
 #[test]
-fn a_name_counts_only_after_the_directory_was_synced() {
+fn rename_needs_directory_sync() {
     let (disk, _file) = disk_with_synced(b"old");
     disk.rename(Path::new(NAME), Path::new("/d/g")).unwrap();
     let after = disk.crash(Crash::LoseAll);
@@ -74,7 +74,7 @@ fn a_name_counts_only_after_the_directory_was_synced() {
 }
 
 #[test]
-fn a_seeded_crash_repeats_and_tears() {
+fn seeded_crash_is_deterministic_and_tears_writes() {
     let mut outcomes = std::collections::BTreeSet::new();
     for seed in 0..64 {
         let run = || {
@@ -91,7 +91,7 @@ fn a_seeded_crash_repeats_and_tears() {
 }
 
 #[test]
-fn a_failed_sync_is_not_mended_by_the_next() {
+fn retry_does_not_repair_failed_sync() {
     let (disk, file) = disk_with_synced(b"old");
     disk.inject(Fault::Sync);
     file.write_at(b"new", 0).unwrap();
@@ -101,7 +101,7 @@ fn a_failed_sync_is_not_mended_by_the_next() {
 }
 
 #[test]
-fn a_lying_sync_keeps_nothing() {
+fn lying_sync_persists_nothing() {
     let (disk, file) = disk_with_synced(b"old");
     disk.set_sync_lies(true);
     file.write_at(b"new", 0).unwrap();
@@ -110,17 +110,17 @@ fn a_lying_sync_keeps_nothing() {
 }
 
 #[test]
-fn a_full_disk_refuses_growth_only() {
+fn full_disk_rejects_only_growth() {
     let (disk, file) = disk_with_synced(b"old");
     disk.set_capacity(4);
     assert_eq!(disk.free_space(Path::new("/d")).unwrap(), 1);
     file.write_at(b"new", 0).unwrap();
-    let refused = file.write_at(b"longer", 0).unwrap_err();
-    assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
+    let error = file.write_at(b"longer", 0).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::StorageFull);
 }
 
 #[test]
-fn a_stall_is_reported_once() {
+fn stall_is_reported_once() {
     let (disk, file) = disk_with_synced(b"old");
     disk.inject(Fault::Stall(Duration::from_secs(3)));
     file.sync_data().unwrap();
@@ -129,7 +129,7 @@ fn a_stall_is_reported_once() {
 }
 
 #[test]
-fn a_lock_is_held_once_and_freed_by_a_crash() {
+fn lock_is_exclusive_until_crash() {
     let disk = SimDisk::new();
     let lock = disk.lock(Path::new("/l")).unwrap();
     assert!(lock.is_some());

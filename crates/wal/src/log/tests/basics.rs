@@ -1,10 +1,10 @@
 use super::*;
 
 #[test]
-fn what_was_written_is_there_after_a_restart() {
+fn writes_survive_restart() {
     let disk = SimDisk::new();
-    let (mut log, found) = open(&disk, config(1 << 16)).unwrap();
-    assert!(found.is_empty());
+    let (mut log, recovered) = open(&disk, config(1 << 16)).unwrap();
+    assert!(recovered.is_empty());
     let configuration = EntryData::Membership(membership());
     let noop = Entry { id: LogId::new(Term(3), Index(4)), data: EntryData::Noop };
     let change = Entry { id: LogId::new(Term(3), Index(5)), data: configuration };
@@ -26,13 +26,13 @@ fn what_was_written_is_there_after_a_restart() {
     assert!(log.group_bytes(TWO) > 0);
     drop(log);
     let disk = disk.crash(Crash::LoseAll);
-    let (log, found) = open(&disk, config(1 << 16)).unwrap();
-    assert_eq!(found, expected);
+    let (log, recovered) = open(&disk, config(1 << 16)).unwrap();
+    assert_eq!(recovered, expected);
     assert_eq!(log.groups(), [ONE, TWO]);
 }
 
 #[test]
-fn a_batch_costs_one_sync_however_many_groups() {
+fn batch_uses_one_sync() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 16)).unwrap();
     let before = (disk.syncs(), log.counters().read().syncs);
@@ -43,7 +43,7 @@ fn a_batch_costs_one_sync_however_many_groups() {
 }
 
 #[test]
-fn a_forgotten_group_stays_forgotten() {
+fn forgotten_group_is_not_recovered() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 16)).unwrap();
     log.create_group(ONE, base(0, 0)).unwrap();
@@ -52,12 +52,12 @@ fn a_forgotten_group_stays_forgotten() {
     log.forget_group(ONE).unwrap();
     assert_eq!(log.group_bytes(ONE), 0);
     drop(log);
-    let (_, found) = open(&disk, config(1 << 16)).unwrap();
-    assert_eq!(found.keys().copied().collect::<Vec<_>>(), [TWO]);
+    let (_, recovered) = open(&disk, config(1 << 16)).unwrap();
+    assert_eq!(recovered.keys().copied().collect::<Vec<_>>(), [TWO]);
 }
 
 #[test]
-fn a_frame_larger_than_a_segment_gets_a_larger_file() {
+fn oversized_frame_gets_larger_segment() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 14)).unwrap();
     let long = "x".repeat(100_000);
@@ -65,23 +65,23 @@ fn a_frame_larger_than_a_segment_gets_a_larger_file() {
     log.update(&[(ONE, update)]).unwrap();
     log.update(&[(ONE, append(2..=3, 1))]).unwrap();
     drop(log);
-    let (mut log, found) = open(&disk, config(1 << 14)).unwrap();
-    assert_eq!(found[&ONE].entries.len(), 3);
+    let (mut log, recovered) = open(&disk, config(1 << 14)).unwrap();
+    assert_eq!(recovered[&ONE].entries.len(), 3);
     log.update(&[(ONE, Update { base: Some(base(3, 1)), ..Update::default() })]).unwrap();
     log.update(&[(ONE, append(4..=4, 1))]).unwrap();
     while log.maintain().unwrap() {}
-    assert!(log.space().segments <= 1 << 14, "the large file is given back: {:?}", log.space());
+    assert!(log.space().segments <= 1 << 14, "the large segment is released: {:?}", log.space());
 }
 
 #[test]
-fn a_second_process_is_refused() {
+fn rejects_second_process() {
     let disk = SimDisk::new();
     let (_log, _) = open(&disk, config(1 << 14)).unwrap();
     assert!(matches!(open(&disk, config(1 << 14)), Err(OpenError::Locked(_))));
 }
 
 #[test]
-fn another_directorys_log_is_refused_and_both_are_named() {
+fn rejects_log_of_other_directory() {
     let disk = SimDisk::new();
     drop(open(&disk, config(1 << 14)).unwrap());
     let other = LogConfig { incarnation: Incarnation(8), ..config(1 << 14) };
@@ -90,7 +90,7 @@ fn another_directorys_log_is_refused_and_both_are_named() {
 }
 
 #[test]
-fn an_unknown_version_is_refused_and_both_are_named() {
+fn rejects_unknown_version() {
     let disk = SimDisk::new();
     drop(open(&disk, config(1 << 14)).unwrap());
     let path = directory().join(segment::name(1));
@@ -104,7 +104,7 @@ fn an_unknown_version_is_refused_and_both_are_named() {
 }
 
 #[test]
-fn an_idle_log_is_sealed_once() {
+fn idle_log_is_sealed_once() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 14)).unwrap();
     assert!(!log.is_unsealed());
@@ -116,7 +116,7 @@ fn an_idle_log_is_sealed_once() {
 }
 
 #[test]
-fn after_a_failed_sync_the_log_takes_nothing_more() {
+fn rejects_writes_after_failed_sync() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 14)).unwrap();
     disk.inject(Fault::Sync);
@@ -126,7 +126,7 @@ fn after_a_failed_sync_the_log_takes_nothing_more() {
 }
 
 #[test]
-fn a_full_disk_is_found_before_a_write_fails_and_heals() {
+fn detects_full_disk_early_and_recovers() {
     let disk = SimDisk::new();
     let config = LogConfig { reserve_bytes: 4096, ..config(1 << 16) };
     let (mut log, _) = open(&disk, config.clone()).unwrap();
@@ -141,24 +141,24 @@ fn a_full_disk_is_found_before_a_write_fails_and_heals() {
     // The reserve still accepts votes.
     let vote = Update { hard_state: vote(2, 1), ..Update::default() };
     log.update(&[(ONE, vote.clone())]).unwrap();
-    let refused = loop {
-        if let Err(refused) = log.update(&[(ONE, vote.clone())]) {
-            break refused;
+    let error = loop {
+        if let Err(error) = log.update(&[(ONE, vote.clone())]) {
+            break error;
         }
     };
-    assert!(matches!(refused, LogError::NoSpace { .. }), "{refused}");
+    assert!(matches!(error, LogError::NoSpace { .. }), "{error}");
     // The log is unchanged, and resumes once space is available.
     disk.set_capacity(u64::MAX / 2);
     assert!(!log.refresh_space());
     log.update(&[(ONE, append(index + 1..=index + 1, 1))]).unwrap();
     drop(log);
-    let (_, found) = open(&disk, config).unwrap();
-    assert_eq!(found[&ONE].last(), index + 1);
+    let (_, recovered) = open(&disk, config).unwrap();
+    assert_eq!(recovered[&ONE].last(), index + 1);
 }
 
 /// On a copy-on-write file system, a write can run out of space in the middle of a segment.
 #[test]
-fn a_write_that_finds_no_space_changes_nothing_and_succeeds_later() {
+fn out_of_space_write_can_be_retried() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 16)).unwrap();
     log.update(&[(ONE, append(1..=3, 1))]).unwrap();
@@ -168,49 +168,49 @@ fn a_write_that_finds_no_space_changes_nothing_and_succeeds_later() {
         disk.set_capacity(used + room);
         let long = "x".repeat(9000);
         let entries = vec![command(4, 1, &long)];
-        let refused = log.update(&[(ONE, Update { entries, ..Update::default() })]).unwrap_err();
-        assert!(matches!(refused, LogError::NoSpace { .. }), "{refused}");
+        let error = log.update(&[(ONE, Update { entries, ..Update::default() })]).unwrap_err();
+        assert!(matches!(error, LogError::NoSpace { .. }), "{error}");
         assert!(log.is_full());
         // Recovery after a crash finds the state from before the failed write.
         let crashed = disk.fork().crash(Crash::Seed(room));
         crashed.set_capacity(u64::MAX / 2);
-        let (_, found) = open(&crashed, config(1 << 16)).unwrap();
-        assert_eq!(found[&ONE].last(), 3);
+        let (_, recovered) = open(&crashed, config(1 << 16)).unwrap();
+        assert_eq!(recovered[&ONE].last(), 3);
     }
     disk.set_capacity(u64::MAX / 2);
     log.update(&[(ONE, append(4..=5, 1))]).unwrap();
-    let (_, found) = open(&disk.crash(Crash::LoseAll), config(1 << 16)).unwrap();
-    assert_eq!(found[&ONE].last(), 5);
+    let (_, recovered) = open(&disk.crash(Crash::LoseAll), config(1 << 16)).unwrap();
+    assert_eq!(recovered[&ONE].last(), 5);
 }
 
 #[test]
-fn a_log_goes_on_and_opens_in_what_is_left_for_less_than_a_segment() {
+fn uses_short_segments_when_space_is_low() {
     let disk = SimDisk::new();
     let config = || config(16 << 20);
     let (mut log, _) = open(&disk, config()).unwrap();
     let used: u64 = disk.files().iter().map(|file| file.1).sum();
     disk.set_capacity(used + (3 << 20));
     let mut index = 0;
-    let refused = loop {
+    let error = loop {
         index += 1;
         let entries = vec![command(index, 1, &"x".repeat(500_000))];
-        if let Err(refused) = log.update(&[(ONE, Update { entries, ..Update::default() })]) {
-            break refused;
+        if let Err(error) = log.update(&[(ONE, Update { entries, ..Update::default() })]) {
+            break error;
         }
     };
-    assert!(matches!(refused, LogError::NoSpace { .. }), "{refused}");
+    assert!(matches!(error, LogError::NoSpace { .. }), "{error}");
     assert!(log.space().segments > 16 << 20);
     drop(log);
     // Startup needs a fresh segment.
-    let there: u64 = disk.files().iter().map(|file| file.1).sum();
-    disk.set_capacity(there + (2 << 20));
-    let (mut log, found) = open(&disk, config()).unwrap();
-    assert_eq!(found[&ONE].last(), index - 1);
+    let used_now: u64 = disk.files().iter().map(|file| file.1).sum();
+    disk.set_capacity(used_now + (2 << 20));
+    let (mut log, recovered) = open(&disk, config()).unwrap();
+    assert_eq!(recovered[&ONE].last(), index - 1);
     log.update(&[(ONE, append(index..=index, 1))]).unwrap();
 }
 
 #[test]
-fn verify_reports_without_changing_anything() {
+fn verify_is_read_only() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 14)).unwrap();
     log.update(&[(ONE, append(1..=3, 1)), (TWO, append(1..=1, 1))]).unwrap();
@@ -222,15 +222,17 @@ fn verify_reports_without_changing_anything() {
 }
 
 #[test]
-fn the_same_on_a_real_disk() {
+fn works_on_real_disk() {
     use crate::disk::RealDisk;
     let scratch = tempfile::tempdir().unwrap();
     let path = scratch.path().join("log");
     let mut expected = Groups::new();
-    for life in 0..3 {
-        let (mut log, found) = Log::open(RealDisk, &path, config_of_life(1 << 14, life)).unwrap();
-        let found: Groups = found.into_iter().map(|(group, state)| (group, state.into())).collect();
-        assert_eq!(found, expected);
+    for boot in 0..3 {
+        let (mut log, recovered) =
+            Log::open(RealDisk, &path, config_of_life(1 << 14, boot)).unwrap();
+        let recovered: Groups =
+            recovered.into_iter().map(|(group, state)| (group, state.into())).collect();
+        assert_eq!(recovered, expected);
         let again = Log::open(RealDisk, &path, config(1 << 14));
         assert!(matches!(again, Err(OpenError::Locked(_))));
         for _ in 0..60 {

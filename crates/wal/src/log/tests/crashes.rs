@@ -7,7 +7,7 @@ use super::*;
 const SEGMENT: u64 = 4 * PAGE;
 
 #[test]
-fn two_batches_in_flight_and_only_the_second_whole_is_a_legitimate_tail() {
+fn torn_frame_discards_later_unsynced_frames() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 16)).unwrap();
     log.update(&[(ONE, append(1..=2, 1))]).unwrap();
@@ -17,28 +17,28 @@ fn two_batches_in_flight_and_only_the_second_whole_is_a_legitimate_tail() {
     let path = log.current.path.clone();
     let disk = disk.crash(Crash::KeepAll);
     disk.rot(&path, torn + 20, |bytes| bytes[..30].fill(0));
-    let (_, found) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
-    assert_eq!(found[&ONE].last(), 2);
+    let (_, recovered) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
+    assert_eq!(recovered[&ONE].last(), 2);
 }
 
 #[test]
-fn a_frame_from_the_page_cache_is_durable_before_it_is_trusted() {
+fn recovery_syncs_frames_from_page_cache() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 16)).unwrap();
     log.update(&[(ONE, append(1..=2, 1))]).unwrap();
     log.write(&[(ONE, append(3..=4, 1))]).unwrap();
     // The process is killed before the sync, so the frame is only in the page cache.
     let disk = disk.crash(Crash::KeepAll);
-    let (_, found) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
-    assert_eq!(found[&ONE].last(), 4);
+    let (_, recovered) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
+    assert_eq!(recovered[&ONE].last(), 4);
     // The restarted node acknowledges entry 4; then the power fails.
     let disk = disk.crash(Crash::LoseAll);
-    let (_, found) = open(&disk, config_of_life(1 << 16, 3)).unwrap();
-    assert_eq!(found[&ONE].last(), 4);
+    let (_, recovered) = open(&disk, config_of_life(1 << 16, 3)).unwrap();
+    assert_eq!(recovered[&ONE].last(), 4);
 }
 
 #[test]
-fn a_dropped_tail_does_not_come_back() {
+fn discarded_tail_does_not_reappear() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 16)).unwrap();
     log.update(&[(ONE, append(1..=2, 1))]).unwrap();
@@ -48,16 +48,16 @@ fn a_dropped_tail_does_not_come_back() {
     let path = log.current.path.clone();
     let disk = disk.crash(Crash::KeepAll);
     disk.rot(&path, torn + 20, |bytes| bytes[..30].fill(0));
-    let (mut log, found) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
-    assert_eq!(found[&ONE].last(), 2);
+    let (mut log, recovered) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
+    assert_eq!(recovered[&ONE].last(), 2);
     log.update(&[(ONE, append(3..=3, 2))]).unwrap();
     let disk = disk.crash(Crash::LoseAll);
-    let (_, found) = open(&disk, config_of_life(1 << 16, 3)).unwrap();
-    assert_eq!(found[&ONE].entries.last(), Some(&commands(3..=3, 2)[0]));
+    let (_, recovered) = open(&disk, config_of_life(1 << 16, 3)).unwrap();
+    assert_eq!(recovered[&ONE].entries.last(), Some(&commands(3..=3, 2)[0]));
 }
 
 #[test]
-fn old_frames_of_a_recycled_segment_are_not_believed() {
+fn ignores_stale_frames_in_recycled_segment() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     let mut index = 0;
@@ -72,20 +72,20 @@ fn old_frames_of_a_recycled_segment_are_not_believed() {
     log.update(&[(ONE, append(index + 1..=index + 1, 1))]).unwrap();
     log.write(&[(ONE, append(index + 2..=index + 2, 1))]).unwrap();
     let disk = disk.crash(Crash::LoseAll);
-    let (_, found) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
-    assert_eq!(found[&ONE].last(), index + 1);
+    let (_, recovered) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
+    assert_eq!(recovered[&ONE].last(), index + 1);
 }
 
 #[test]
-fn with_the_sync_taken_out_the_loss_is_seen() {
+fn missing_sync_loses_data() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(1 << 16)).unwrap();
     log.update(&[(ONE, append(1..=2, 1))]).unwrap();
     disk.set_sync_lies(true);
     log.update(&[(ONE, append(3..=4, 1))]).unwrap();
     let disk = disk.crash(Crash::LoseAll);
-    let (_, found) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
-    assert_eq!(found[&ONE].last(), 2, "the simulated disk does not lose what was not synced");
+    let (_, recovered) = open(&disk, config_of_life(1 << 16, 2)).unwrap();
+    assert_eq!(recovered[&ONE].last(), 2, "the simulated disk does not lose what was not synced");
 }
 
 /// A driver of repeated random workloads, each ended by a random crash.
@@ -139,22 +139,22 @@ impl Lives {
     }
 
     /// Runs one boot, and returns the disk after its crash.
-    fn live(&mut self, disk: SimDisk, life: u64) -> SimDisk {
+    fn live(&mut self, disk: SimDisk, boot: u64) -> SimDisk {
         if self.random.below(2) == 0 {
             let long = self.random.below(3) == 0;
             disk.cut_power_after(self.random.below(if long { 900 } else { 100 }));
         }
-        let opened = open(&disk, config_of_life(SEGMENT, life));
+        let opened = open(&disk, config_of_life(SEGMENT, boot));
         if let Err(OpenError::Corrupt(corruption)) = &opened {
-            panic!("a legitimate state is refused: {corruption}");
+            panic!("recovery rejected a valid log: {corruption}");
         }
-        if let Ok((mut log, found)) = opened {
-            let among = self.possible.iter().position(|possible| *possible == found);
-            let Some(among) = among else {
-                panic!("found {found:#?}\nbut acknowledged was {:#?}", self.possible[0]);
+        if let Ok((mut log, recovered)) = opened {
+            let position = self.possible.iter().position(|possible| *possible == recovered);
+            let Some(position) = position else {
+                panic!("found {recovered:#?}\nbut acknowledged was {:#?}", self.possible[0]);
             };
             // Everything that `open` returns is durable.
-            self.possible = vec![self.possible.swap_remove(among)];
+            self.possible = vec![self.possible.swap_remove(position)];
             self.work(&mut log);
         }
         let crash = match self.random.below(4) {
@@ -171,18 +171,18 @@ impl Lives {
             let updates = self.update();
             let next = model(self.now(), &updates);
             self.possible.push(next);
-            let done = match self.random.below(10) {
+            let result = match self.random.below(10) {
                 0 => log.write(&updates),
                 _ => log.update(&updates).map(|()| {
                     self.possible.drain(..self.possible.len() - 1);
                 }),
             };
-            let done = done.and_then(|()| match self.random.below(4) {
+            let result = result.and_then(|()| match self.random.below(4) {
                 0 => log.seal().map(|_| ()),
                 1 | 2 => log.maintain().map(|_| ()),
                 _ => Ok(()),
             });
-            if done.is_err() {
+            if result.is_err() {
                 return;
             }
         }
@@ -190,12 +190,12 @@ impl Lives {
 }
 
 #[test]
-fn crashes_at_any_point_with_any_subset_of_unsynced_bytes() {
+fn survives_random_crashes() {
     for seed in 0..120 {
-        let mut lives = Lives { random: SplitMix64::new(seed), possible: vec![Groups::new()] };
+        let mut driver = Lives { random: SplitMix64::new(seed), possible: vec![Groups::new()] };
         let mut disk = SimDisk::new();
-        for life in 1..20 {
-            disk = lives.live(disk, life);
+        for boot in 1..20 {
+            disk = driver.live(disk, boot);
         }
     }
 }
@@ -230,26 +230,26 @@ fn churn_until_the_power_fails(disk: &SimDisk) -> (Groups, Groups) {
 }
 
 #[test]
-fn a_power_cut_at_every_single_operation() {
+fn survives_power_cut_at_every_operation() {
     let mut operations = 0;
     loop {
-        let mut whole = false;
+        let mut is_complete = false;
         for crash in [Crash::LoseAll, Crash::KeepAll, Crash::Seed(operations)] {
             let disk = SimDisk::new();
             disk.cut_power_after(operations);
             let (acknowledged, next) = churn_until_the_power_fails(&disk);
             let disk = disk.crash(crash);
-            let (_, found) = match open(&disk, config_of_life(SEGMENT, 2)) {
+            let (_, recovered) = match open(&disk, config_of_life(SEGMENT, 2)) {
                 Ok(opened) => opened,
                 Err(error) => panic!("after {operations} operations, {crash:?}: {error}"),
             };
             assert!(
-                found == acknowledged || found == next,
-                "after {operations} operations, {crash:?}: {found:#?} for {acknowledged:#?}"
+                recovered == acknowledged || recovered == next,
+                "after {operations} operations, {crash:?}: {recovered:#?} for {acknowledged:#?}"
             );
-            whole = acknowledged.get(&ONE).map_or(0, GroupModel::last) == 90;
+            is_complete = acknowledged.get(&ONE).map_or(0, GroupModel::last) == 90;
         }
-        if whole {
+        if is_complete {
             break;
         }
         operations += 1;

@@ -80,7 +80,7 @@ impl Victim {
     fn damage(
         &self,
         file: &PathBuf,
-        stretch: Range<usize>,
+        range: Range<usize>,
         damage: impl FnOnce(&mut Vec<u8>),
         tally: &mut Tally,
     ) {
@@ -93,22 +93,22 @@ impl Victim {
         assert!(self.disk.overwrite(file, bytes));
         let name = file.file_name().unwrap().to_string_lossy();
         match examine(&self.disk) {
-            Ok(found) if found == self.expected => tally.complete += 1,
-            Ok(found) => {
+            Ok(recovered) if recovered == self.expected => tally.complete += 1,
+            Ok(recovered) => {
                 let Some((before, path, frame)) = &self.exempt else {
-                    panic!("{name} {stretch:?}: acknowledged entries are silently missing");
+                    panic!("{name} {range:?}: acknowledged entries are silently missing");
                 };
-                let touched = stretch.start < frame.end && frame.start < stretch.end;
-                assert!(path == file && touched, "{name} {stretch:?}: the last batch is missing");
-                assert_eq!(&found, before, "{name} {stretch:?}: more than the last batch");
+                let touched = range.start < frame.end && frame.start < range.end;
+                assert!(path == file && touched, "{name} {range:?}: the last batch is missing");
+                assert_eq!(&recovered, before, "{name} {range:?}: more than the last batch");
                 tally.exempt += 1;
             }
             Err(OpenError::Corrupt(corruption)) => {
-                assert_eq!(&corruption.file, file, "{name} {stretch:?}: {corruption}");
-                assert!(corruption.offset <= stretch.end as u64, "{stretch:?}: {corruption}");
+                assert_eq!(&corruption.file, file, "{name} {range:?}: {corruption}");
+                assert!(corruption.offset <= range.end as u64, "{range:?}: {corruption}");
                 tally.refused += 1;
             }
-            Err(other) => panic!("{name} {stretch:?}: {other}"),
+            Err(other) => panic!("{name} {range:?}: {other}"),
         }
         assert!(self.disk.overwrite(file, healthy));
     }
@@ -140,18 +140,18 @@ impl Victim {
 }
 
 fn at_every_offset(sealed: bool) -> Tally {
-    let victim = victim(sealed);
-    assert_eq!(examine(&victim.disk).unwrap(), victim.expected);
+    let fixture = victim(sealed);
+    assert_eq!(examine(&fixture.disk).unwrap(), fixture.expected);
     let next = AtomicUsize::new(0);
     const PARTS: usize = 4;
     let part = || {
-        let victim = Victim {
-            disk: victim.disk.fork(),
-            files: victim.files.clone(),
-            expected: victim.expected.clone(),
-            exempt: victim.exempt.clone(),
+        let fixture = Victim {
+            disk: fixture.disk.fork(),
+            files: fixture.files.clone(),
+            expected: fixture.expected.clone(),
+            exempt: fixture.exempt.clone(),
         };
-        victim.everywhere(next.fetch_add(1, Ordering::Relaxed), PARTS)
+        fixture.everywhere(next.fetch_add(1, Ordering::Relaxed), PARTS)
     };
     std::thread::scope(|scope| {
         let parts: Vec<_> = (0..PARTS).map(|_| scope.spawn(part)).collect();
@@ -166,7 +166,7 @@ fn at_every_offset(sealed: bool) -> Tally {
 }
 
 #[test]
-fn damage_to_a_sealed_log_is_harmless_or_refused() {
+fn sealed_log_never_loses_data_silently() {
     let tally = at_every_offset(true);
     assert!(tally.refused > 20_000, "refused {}", tally.refused);
     assert!(tally.complete > 1_000, "complete {}", tally.complete);
@@ -174,19 +174,19 @@ fn damage_to_a_sealed_log_is_harmless_or_refused() {
 }
 
 #[test]
-fn damage_to_an_unsealed_log_takes_at_most_the_very_last_batch() {
+fn unsealed_log_loses_at_most_last_batch() {
     let tally = at_every_offset(false);
     assert!(tally.refused > 20_000, "refused {}", tally.refused);
-    assert!(tally.exempt > 500, "the stated limit is exactly stated: {}", tally.exempt);
+    assert!(tally.exempt > 500, "too few cases hit the known limitation: {}", tally.exempt);
 }
 
 #[test]
-fn a_refusal_names_file_offset_group_and_entries() {
-    let victim = victim(true);
-    let file = &victim.files[1];
+fn corruption_error_names_location_and_entries() {
+    let fixture = victim(true);
+    let file = &fixture.files[1];
     let at = segment::START + 40;
-    assert!(victim.disk.rot(file, at as u64, |bytes| bytes[0] ^= 1));
-    let Err(OpenError::Corrupt(corruption)) = open(&victim.disk, config(SEGMENT)) else {
+    assert!(fixture.disk.rot(file, at as u64, |bytes| bytes[0] ^= 1));
+    let Err(OpenError::Corrupt(corruption)) = open(&fixture.disk, config(SEGMENT)) else {
         panic!("a damaged log was opened");
     };
     assert_eq!((&corruption.file, corruption.offset), (file, segment::START as u64));
@@ -197,24 +197,24 @@ fn a_refusal_names_file_offset_group_and_entries() {
 }
 
 #[test]
-fn a_missing_segment_is_refused() {
+fn rejects_missing_segment() {
     for missing in 0..3 {
-        let victim = victim(true);
-        victim.disk.remove(&victim.files[missing]).unwrap();
-        let Err(OpenError::Corrupt(corruption)) = open(&victim.disk, config(SEGMENT)) else {
-            panic!("segment {missing} is not missed");
+        let fixture = victim(true);
+        fixture.disk.remove(&fixture.files[missing]).unwrap();
+        let Err(OpenError::Corrupt(corruption)) = open(&fixture.disk, config(SEGMENT)) else {
+            panic!("missing segment {missing} was not detected");
         };
-        assert_eq!(corruption.file, victim.files[missing]);
+        assert_eq!(corruption.file, fixture.files[missing]);
     }
 }
 
 #[test]
-fn a_refused_log_is_left_as_it_is() {
-    let victim = victim(true);
-    victim.disk.rot(&victim.files[0], segment::START as u64 + 9, |bytes| bytes[0] ^= 1);
-    let files = victim.disk.files();
-    assert!(open(&victim.disk, config(SEGMENT)).is_err());
-    let kept: Vec<_> =
-        victim.disk.files().into_iter().filter(|file| !file.0.ends_with("lock")).collect();
-    assert_eq!(kept, files.into_iter().filter(|f| !f.0.ends_with("lock")).collect::<Vec<_>>());
+fn failed_open_changes_nothing() {
+    let fixture = victim(true);
+    fixture.disk.rot(&fixture.files[0], segment::START as u64 + 9, |bytes| bytes[0] ^= 1);
+    let files = fixture.disk.files();
+    assert!(open(&fixture.disk, config(SEGMENT)).is_err());
+    let remaining: Vec<_> =
+        fixture.disk.files().into_iter().filter(|file| !file.0.ends_with("lock")).collect();
+    assert_eq!(remaining, files.into_iter().filter(|f| !f.0.ends_with("lock")).collect::<Vec<_>>());
 }

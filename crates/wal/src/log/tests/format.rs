@@ -12,7 +12,7 @@ fn hex(bytes: &[u8]) -> String {
 // If this test has to change, the format has changed. Increment the version, and keep a reader for
 // version 1.
 #[test]
-fn version_1_is_written_as_documented() {
+fn version_1_matches_golden_bytes() {
     let header = segment::Header {
         incarnation: 1,
         number: 2,
@@ -71,7 +71,7 @@ fn all_kinds() -> Vec<u8> {
 }
 
 #[test]
-fn records_are_read_back() {
+fn records_round_trip() {
     let body = Bytes::from(all_kinds());
     let records: Vec<_> = Decoder::new(body.clone()).map(Result::unwrap).collect();
     assert_eq!(records.iter().map(|record| record.bytes).sum::<usize>(), body.len());
@@ -89,12 +89,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn no_bytes_make_the_decoder_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn decoder_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         let _ = Decoder::new(Bytes::from(bytes)).count();
     }
 
     #[test]
-    fn no_mutation_makes_the_replay_panic(
+    fn replay_does_not_panic(
         changes in proptest::collection::vec((0..300_usize, any::<u8>()), 1..6),
     ) {
         let mut body = all_kinds();

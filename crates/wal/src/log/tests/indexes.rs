@@ -9,27 +9,30 @@ const SEGMENT: u64 = 4 * PAGE;
 
 type Applied = BTreeMap<GroupId, LogId>;
 
-fn open_after(disk: &SimDisk, applied: &Applied, life: u64) -> Result<Opened<SimDisk>, OpenError> {
-    Log::open_after(disk.clone(), directory(), config_of_life(SEGMENT, life), applied)
+fn open_after(disk: &SimDisk, applied: &Applied, boot: u64) -> Result<Opened<SimDisk>, OpenError> {
+    Log::open_after(disk.clone(), directory(), config_of_life(SEGMENT, boot), applied)
 }
 
 /// Checks the opened log against the model. Applied entries must be stored runs, and the rest in
 /// memory.
 fn compare(opened: &Opened<SimDisk>, expected: &Groups, applied: &Applied) {
     for (group, state) in expected {
-        let found = opened.groups.get(group).cloned().unwrap_or_default();
-        assert_eq!((found.hard_state, &found.base), (state.hard_state, &state.base));
+        let recovered = opened.groups.get(group).cloned().unwrap_or_default();
+        assert_eq!((recovered.hard_state, &recovered.base), (state.hard_state, &state.base));
         let fits =
             applied.get(group).filter(|id| state.entries.iter().any(|entry| entry.id == **id));
         let after = fits.map_or(0, |id| id.index.get());
-        let is_named = |entry: &&Entry<Bytes>| entry.id.index.get() <= after;
-        let named: Vec<_> = state.entries.iter().take_while(is_named).collect();
-        assert_eq!(found.entries, state.entries[named.len()..]);
-        assert_eq!(found.stored.runs.last().map(|run| run.last), named.last().map(|last| last.id));
+        let is_applied = |entry: &&Entry<Bytes>| entry.id.index.get() <= after;
+        let stored: Vec<_> = state.entries.iter().take_while(is_applied).collect();
+        assert_eq!(recovered.entries, state.entries[stored.len()..]);
+        assert_eq!(
+            recovered.stored.runs.last().map(|run| run.last),
+            stored.last().map(|last| last.id)
+        );
         for entry in &state.entries {
-            assert_eq!(found.term_at(entry.id.index), Some(entry.id.term));
+            assert_eq!(recovered.term_at(entry.id.index), Some(entry.id.term));
         }
-        let all = opened.log.reload(*group, found).unwrap();
+        let all = opened.log.reload(*group, recovered).unwrap();
         assert_eq!(all.entries, state.entries);
     }
     check(&opened.log, expected);
@@ -39,17 +42,17 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn what_is_applied_is_named_and_the_rest_is_found(
+    fn indexed_recovery_matches_model(
         steps in prop::collection::vec((step(), any::<u8>()), 0..60),
     ) {
         let mut disk = SimDisk::new();
         let (mut log, mut groups) = open(&disk, config(SEGMENT)).unwrap();
-        let (mut term, mut life) = (1, 1);
-        for (step, place) in steps {
+        let (mut term, mut boot) = (1, 1);
+        for (step, position) in steps {
             let group = |second: bool| if second { TWO } else { ONE };
-            let entry = |groups: &Groups, second: bool, place: u8| {
+            let entry = |groups: &Groups, second: bool, position: u8| {
                 let state = groups.get(&group(second))?;
-                let at = usize::from(place) % state.entries.len().max(1);
+                let at = usize::from(position) % state.entries.len().max(1);
                 Some(state.entries.get(at)?.id)
             };
             let update = match step {
@@ -58,11 +61,11 @@ proptest! {
                     let last = groups.get(&group(second)).map_or(0, GroupModel::last);
                     Some((group(second), append(last + 1..=last + u64::from(count), term)))
                 }
-                Step::Truncate(second, place) => entry(&groups, second, place).map(|id| {
+                Step::Truncate(second, position) => entry(&groups, second, position).map(|id| {
                     let update = Update { truncate_from: Some(id.index), ..Update::default() };
                     (group(second), update)
                 }),
-                Step::Compact(second, place) => entry(&groups, second, place).map(|id| {
+                Step::Compact(second, position) => entry(&groups, second, position).map(|id| {
                     let base = Some(base(id.index.get(), id.term.get()));
                     (group(second), Update { base, ..Update::default() })
                 }),
@@ -73,12 +76,12 @@ proptest! {
                 Step::Reopen(keep) => {
                     drop(log);
                     disk = disk.crash(if keep { Crash::KeepAll } else { Crash::LoseAll });
-                    life += 1;
+                    boot += 1;
                     let mut applied = Applied::new();
                     for second in [false, true] {
-                        applied.extend(entry(&groups, second, place).map(|id| (group(second), id)));
+                        applied.extend(entry(&groups, second, position).map(|id| (group(second), id)));
                     }
-                    let opened = open_after(&disk, &applied, life).unwrap();
+                    let opened = open_after(&disk, &applied, boot).unwrap();
                     compare(&opened, &groups, &applied);
                     log = opened.log;
                     None
@@ -116,32 +119,32 @@ fn path_of(name: impl Fn(u64) -> String, number: u64) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_segment_with_an_index_is_not_read() {
+fn indexed_segment_is_not_read() {
     let (disk, groups) = several_segments();
-    let whole = open_after(&disk.fork(), &Applied::new(), 2).unwrap();
-    compare(&whole, &groups, &Applied::new());
-    let little = open_after(&disk, &applied(600), 2).unwrap();
-    compare(&little, &groups, &applied(600));
-    assert!(little.bytes_read < whole.bytes_read / 2, "{}", little.bytes_read);
+    let full_scan = open_after(&disk.fork(), &Applied::new(), 2).unwrap();
+    compare(&full_scan, &groups, &Applied::new());
+    let indexed = open_after(&disk, &applied(600), 2).unwrap();
+    compare(&indexed, &groups, &applied(600));
+    assert!(indexed.bytes_read < full_scan.bytes_read / 2, "{}", indexed.bytes_read);
     // The previous process's current segment now has an index too.
-    drop(little.log);
+    drop(indexed.log);
     let again = open_after(&disk.crash(Crash::KeepAll), &applied(600), 3).unwrap();
     compare(&again, &groups, &applied(600));
     assert!(again.bytes_read < 2 * SEGMENT, "{}", again.bytes_read);
 }
 
 #[test]
-fn without_a_sound_index_the_segment_is_read() {
+fn corrupt_index_falls_back_to_scan() {
     for index in [1, 2] {
         let (disk, groups) = several_segments();
         let index = path_of(super::index::name, index);
-        let whole = disk.contents(&index).unwrap();
-        for at in [0, 9, 13, 20, 30, 50, 70, whole.len() - 1] {
+        let contents = disk.contents(&index).unwrap();
+        for at in [0, 9, 13, 20, 30, 50, 70, contents.len() - 1] {
             let disk = disk.fork();
             assert!(disk.rot(&index, at as u64, |bytes| bytes[0] ^= 4));
             compare(&open_after(&disk, &applied(600), 2).unwrap(), &groups, &applied(600));
         }
-        for length in [0, 40, 64, whole.len() as u64 - 1] {
+        for length in [0, 40, 64, contents.len() as u64 - 1] {
             let disk = disk.fork();
             assert!(disk.cut(&index, length));
             compare(&open_after(&disk, &applied(600), 2).unwrap(), &groups, &applied(600));
@@ -152,7 +155,7 @@ fn without_a_sound_index_the_segment_is_read() {
 }
 
 #[test]
-fn an_index_of_another_segment_is_not_believed() {
+fn ignores_index_of_other_segment() {
     let (disk, groups) = several_segments();
     let other = disk.contents(&path_of(super::index::name, 1)).unwrap();
     assert!(disk.overwrite(&path_of(super::index::name, 2), other));
@@ -160,14 +163,14 @@ fn an_index_of_another_segment_is_not_believed() {
 }
 
 #[test]
-fn damage_in_a_segment_with_an_index_is_found_where_it_matters() {
+fn detects_corruption_in_indexed_segment() {
     let (disk, groups) = several_segments();
     let segment = path_of(segment::name, 2);
     let at = segment::START as u64 + 70;
     assert!(disk.rot(&segment, at, |bytes| bytes[0] ^= 1));
     // Unapplied entries are in the corrupt frame, so startup reports it as usual.
     let Err(OpenError::Corrupt(corruption)) = open_after(&disk.fork(), &applied(5), 2) else {
-        panic!("the damage is not found");
+        panic!("corruption was not detected");
     };
     assert_eq!(corruption.file, segment);
     assert!(!corruption.lost.is_empty());
@@ -184,7 +187,7 @@ fn damage_in_a_segment_with_an_index_is_found_where_it_matters() {
 }
 
 #[test]
-fn an_index_goes_with_its_segment() {
+fn index_is_removed_with_its_segment() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     for index in 1..=200 {

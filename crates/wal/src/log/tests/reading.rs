@@ -37,8 +37,8 @@ pub(super) enum Step {
 pub(super) fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         8 => (any::<bool>(), 1..12u8, any::<bool>()).prop_map(|(g, n, t)| Step::Append(g, n, t)),
-        1 => (any::<bool>(), any::<u8>()).prop_map(|(g, place)| Step::Truncate(g, place)),
-        2 => (any::<bool>(), any::<u8>()).prop_map(|(g, place)| Step::Compact(g, place)),
+        1 => (any::<bool>(), any::<u8>()).prop_map(|(g, position)| Step::Truncate(g, position)),
+        2 => (any::<bool>(), any::<u8>()).prop_map(|(g, position)| Step::Compact(g, position)),
         3 => Just(Step::Maintain),
         1 => any::<bool>().prop_map(Step::Reopen),
     ]
@@ -48,10 +48,10 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn what_is_read_is_what_was_written(steps in prop::collection::vec(step(), 0..60)) {
+    fn reads_match_model(steps in prop::collection::vec(step(), 0..60)) {
         let mut disk = SimDisk::new();
         let (mut log, mut groups) = open(&disk, config(SEGMENT)).unwrap();
-        let (mut term, mut life) = (1, 1);
+        let (mut term, mut boot) = (1, 1);
         for step in steps {
             let group = |second: bool| if second { TWO } else { ONE };
             let update = match step {
@@ -60,14 +60,14 @@ proptest! {
                     let last = groups.get(&group(second)).map_or(0, GroupModel::last);
                     Some((group(second), append(last + 1..=last + u64::from(count), term)))
                 }
-                Step::Truncate(second, place) => groups.get(&group(second)).and_then(|state| {
-                    let at = usize::from(place) % state.entries.len().max(1);
+                Step::Truncate(second, position) => groups.get(&group(second)).and_then(|state| {
+                    let at = usize::from(position) % state.entries.len().max(1);
                     let from = state.entries.get(at)?.id.index;
                     let update = Update { truncate_from: Some(from), ..Update::default() };
                     Some((group(second), update))
                 }),
-                Step::Compact(second, place) => groups.get(&group(second)).and_then(|state| {
-                    let at = usize::from(place) % state.entries.len().max(1);
+                Step::Compact(second, position) => groups.get(&group(second)).and_then(|state| {
+                    let at = usize::from(position) % state.entries.len().max(1);
                     let id = state.entries.get(at)?.id;
                     let base = Some(base(id.index.get(), id.term.get()));
                     Some((group(second), Update { base, ..Update::default() }))
@@ -78,10 +78,10 @@ proptest! {
                 }
                 Step::Reopen(keep) => {
                     drop(log);
-                    life += 1;
+                    boot += 1;
                     disk = disk.crash(if keep { Crash::KeepAll } else { Crash::LoseAll });
                     let found;
-                    (log, found) = open(&disk, config_of_life(SEGMENT, life)).unwrap();
+                    (log, found) = open(&disk, config_of_life(SEGMENT, boot)).unwrap();
                     // Groups start without a base here, so the log may omit one that has become
                     // empty.
                     groups.retain(|group, state| {
@@ -104,20 +104,20 @@ proptest! {
 }
 
 #[test]
-fn frames_that_were_written_again_by_a_recovery_are_found() {
+fn reads_frames_rewritten_by_recovery() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     log.update(&[(ONE, append(1..=2, 1))]).unwrap();
     log.write(&[(ONE, append(3..=40, 1)), (TWO, append(1..=3, 1))]).unwrap();
     log.write(&[(ONE, append(41..=42, 1))]).unwrap();
     let disk = disk.crash(Crash::KeepAll);
-    let (log, found) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
-    assert_eq!((found[&ONE].last(), found[&TWO].last()), (42, 3));
-    check(&log, &found);
+    let (log, recovered) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
+    assert_eq!((recovered[&ONE].last(), recovered[&TWO].last()), (42, 3));
+    check(&log, &recovered);
 }
 
 #[test]
-fn what_was_copied_forward_is_found() {
+fn reads_entries_copied_forward() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     log.update(&[(SEVEN, append(1..=20, 3))]).unwrap();
@@ -134,7 +134,7 @@ fn what_was_copied_forward_is_found() {
 
 /// A frame larger than the read-ahead size is read in full.
 #[test]
-fn a_large_entry_is_read_whole() {
+fn reads_entry_larger_than_read_ahead() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     let entries = vec![command(1, 1, "small"), command(2, 1, &"x".repeat(700 << 10))];
@@ -145,7 +145,7 @@ fn a_large_entry_is_read_whole() {
 }
 
 #[test]
-fn damage_is_named_and_writing_goes_on() {
+fn corrupt_read_leaves_log_writable() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     log.update(&[(ONE, append(1..=6, 1))]).unwrap();

@@ -19,25 +19,25 @@ fn churn(log: &mut Log<SimDisk>, index: &mut u64, segments: u64) {
 }
 
 #[test]
-fn a_quiet_groups_vote_and_entries_outlive_their_segment_and_pin_none() {
+fn idle_group_survives_recycling() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
-    let quiet = Update { hard_state: vote(5, 2), base: Some(base(10, 4)), ..append(11..=14, 5) };
-    log.update(&[(SEVEN, quiet.clone())]).unwrap();
-    let expected = model(&Groups::new(), &[(SEVEN, quiet)]);
+    let idle = Update { hard_state: vote(5, 2), base: Some(base(10, 4)), ..append(11..=14, 5) };
+    log.update(&[(SEVEN, idle.clone())]).unwrap();
+    let expected = model(&Groups::new(), &[(SEVEN, idle)]);
     let mut index = 0;
     churn(&mut log, &mut index, 30);
     assert!(log.space().segments <= 12 * SEGMENT, "{:?}", log.space());
     assert!(log.counters.read().bytes_rewritten > 0);
     drop(log);
     let disk = disk.crash(Crash::LoseAll);
-    let (_, found) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
-    assert_eq!(found[&SEVEN], expected[&SEVEN]);
-    assert_eq!(found[&ONE].last(), index);
+    let (_, recovered) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
+    assert_eq!(recovered[&SEVEN], expected[&SEVEN]);
+    assert_eq!(recovered[&ONE].last(), index);
 }
 
 #[test]
-fn a_rewritten_record_never_overrides_a_later_one() {
+fn copied_record_does_not_override_later_one() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     log.update(&[(SEVEN, Update { hard_state: vote(5, 2), ..append(1..=6, 5) })]).unwrap();
@@ -49,14 +49,14 @@ fn a_rewritten_record_never_overrides_a_later_one() {
     log.update(&[(SEVEN, later)]).unwrap();
     churn(&mut log, &mut index, 8);
     drop(log);
-    let (_, found) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
-    assert_eq!(Some(found[&SEVEN].hard_state), vote(6, 3));
+    let (_, recovered) = open(&disk, config_of_life(SEGMENT, 2)).unwrap();
+    assert_eq!(Some(recovered[&SEVEN].hard_state), vote(6, 3));
     let expected: Vec<_> = commands(1..=3, 5).into_iter().chain(commands(4..=4, 6)).collect();
-    assert_eq!(found[&SEVEN].entries, expected);
+    assert_eq!(recovered[&SEVEN].entries, expected);
 }
 
 #[test]
-fn one_large_group_is_not_copied_about() {
+fn live_segments_are_not_copied() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     let long = "x".repeat(200);
@@ -70,7 +70,7 @@ fn one_large_group_is_not_copied_about() {
 }
 
 #[test]
-fn spares_are_taken_over_and_used() {
+fn spares_are_reused_after_restart() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, config(SEGMENT)).unwrap();
     let spares = log.spares();
@@ -86,7 +86,7 @@ fn spares_are_taken_over_and_used() {
 /// Allocation takes as long as writing a whole segment, so the log thread must not allocate while
 /// the current segment covers the reserve.
 #[test]
-fn the_writer_allocates_no_spare_while_its_segment_has_room() {
+fn writer_allocates_no_spare_while_segment_has_room() {
     let disk = SimDisk::new();
     let (mut log, _) =
         open(&disk, LogConfig { reserve_bytes: SEGMENT, ..config(SEGMENT) }).unwrap();
@@ -102,7 +102,7 @@ fn the_writer_allocates_no_spare_while_its_segment_has_room() {
 }
 
 #[test]
-fn whoever_allocates_spares_is_woken_when_one_is_taken() {
+fn taking_spare_wakes_allocator() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     let spares = log.spares();
@@ -122,7 +122,7 @@ fn whoever_allocates_spares_is_woken_when_one_is_taken() {
 }
 
 #[test]
-fn damage_found_while_copying_forward_stops_the_log() {
+fn copy_forward_reports_corruption() {
     let disk = SimDisk::new();
     let (mut log, _) = open(&disk, config(SEGMENT)).unwrap();
     log.update(&[(SEVEN, Update { hard_state: vote(5, 2), ..append(1..=6, 5) })]).unwrap();
