@@ -18,7 +18,7 @@ mod compile;
 mod model;
 mod problem;
 mod search;
-mod seen;
+mod cache;
 mod value;
 
 use std::collections::BTreeMap;

@@ -8,7 +8,7 @@ use kontiki_resp::Reply;
 use super::Clocks;
 use super::compile::{Answered, Command, Keys, Shape};
 use super::model::{Answer, Cell, Expiry, ExpiryBounds, SetCondition, Step};
-use super::seen::Fold;
+use super::cache::Fold;
 use super::value::Value;
 use crate::history::{History, Operation, Outcome, Request};
 

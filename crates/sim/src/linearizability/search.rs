@@ -24,7 +24,7 @@
 
 use super::model::Cell;
 use super::problem::{Op, Problem};
-use super::seen::{Bits, ConfigurationCache};
+use super::cache::{Bits, ConfigurationCache};
 use super::{Budget, Clocks};
 
 /// Searches for a linearization. Returns the result and the number of steps taken.

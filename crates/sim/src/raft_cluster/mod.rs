@@ -9,7 +9,7 @@ mod links;
 mod machine;
 mod nodes;
 pub mod speed;
-mod view;
+mod shadow_log;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ use disk::Disk;
 use links::Links;
 use machine::{AppliedState, Machine, hash};
 use nodes::Nodes;
-use view::View;
+use shadow_log::View;
 
 type Core = Raft<Command>;
 type Batch = (GroupId, WriteBatch<Command>);

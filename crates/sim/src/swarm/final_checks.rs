@@ -9,7 +9,7 @@ use kontiki_replica::ownership::CONTROLLER;
 use kontiki_storage::disk::Crash;
 use kontiki_types::{GroupId, NodeId};
 
-use super::workloads::counters::StringWorkload;
+use super::workloads::strings::StringWorkload;
 use super::{Alarm, FaultKind, OPERATIONS_MIN, Swarm, TIME_MIN};
 use crate::history::Request;
 use crate::invariants::{Checked, Violation};

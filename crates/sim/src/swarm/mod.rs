@@ -47,7 +47,7 @@ use slot_operator::SlotOperator;
 use workloads::bank::Bank;
 use workloads::clients::Client;
 use workloads::collections::Collections;
-use workloads::counters::StringWorkload;
+use workloads::strings::StringWorkload;
 use workloads::queues::Queues;
 
 /// Overrides for the parameters that a seed would choose.

@@ -16,7 +16,7 @@ use kontiki_types::{ClientId, GroupId, Incarnation, Instant, LogTime, NodeId, Se
 use super::nemesis::migration_faults::MigrationNemesis;
 use super::nemesis::planned::{FAULTS_FROM, FAULTS_UNTIL, Fault, FaultTarget};
 use super::session_writes::stamped;
-use super::workloads::counters::StringWorkload;
+use super::workloads::strings::StringWorkload;
 use super::{Alarm, Swarm, plan};
 use crate::invariants::Violation;
 use crate::random::Random;

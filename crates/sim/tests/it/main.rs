@@ -1,8 +1,8 @@
 //! The simulator's integration tests. `KONTIKI_SEED=N` runs a single seed.
 
 mod chaos;
-mod differences;
-mod farm;
+mod consistency_check;
+mod mapreduce;
 mod labs;
 mod linearizability;
 mod power_loss;
@@ -10,4 +10,4 @@ mod store;
 mod swarm;
 mod timeline;
 mod upgrade;
-mod waiting;
+mod blocking;

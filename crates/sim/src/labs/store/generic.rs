@@ -6,7 +6,7 @@ use std::time::Duration;
 use kontiki_kv::Reply;
 use kontiki_types::Instant;
 
-use super::book::HistoryRecorder;
+use super::recorder::HistoryRecorder;
 use super::{Clerk, Done, Event, SMALL_LOG, Service, compacting, config};
 use crate::invariants::{Checked, Violation};
 use crate::labs::fails;

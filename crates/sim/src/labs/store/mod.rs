@@ -1,14 +1,14 @@
 //! Shared harness for the scenarios that run complete nodes.
 
 mod appenders;
-mod book;
+mod recorder;
 mod generic;
 mod service;
 
 use kontiki_replica::GroupConfig;
 
 pub(super) use appenders::Appenders;
-pub(super) use book::HistoryRecorder;
+pub(super) use recorder::HistoryRecorder;
 pub(super) use generic::Generic;
 pub(super) use service::{Clerk, Done, Event, Service};
 

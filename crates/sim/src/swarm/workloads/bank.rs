@@ -11,7 +11,7 @@
 //! - A read includes all transfers that were acknowledged, or seen by another read, before it
 //!   started.
 
-mod notaries;
+mod native;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::invariants::{Checked, Violation};
 use crate::random::Random;
 use crate::store_cluster::{Call, ClientId, Ended};
 use crate::swarm::{Alarm, Swarm};
-use notaries::NativeBankClient;
+use native::NativeBankClient;
 
 /// The number of accounts. Each shares its slot with other workloads' keys.
 const LEDGERS: usize = 4;

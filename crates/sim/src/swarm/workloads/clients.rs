@@ -15,7 +15,7 @@ use kontiki_replica::{Answer, Ask, Failure, RETENTION_MILLIS, SessionWrite};
 use kontiki_resp::Reply;
 use kontiki_types::{ClientId as Session, Incarnation, Instant, LogTime, NodeId, Seq};
 
-use super::counters::StringWorkload;
+use super::strings::StringWorkload;
 use crate::history::{Operation, Outcome, Request};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;

@@ -4,7 +4,7 @@
 //! Keys are grouped into *key sets*, each in one slot. Clients periodically switch to a new key
 //! set, which keeps each history short. The old key sets must still be intact at the end.
 
-mod calls;
+mod requests;
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::random::Random;
 use crate::reference::order::{self, Found};
 use crate::store_cluster::{Call, ClientId, Ended};
 use crate::swarm::{Alarm, Swarm};
-use calls::{Keys, WAITS_MAX};
+use requests::{Keys, WAITS_MAX};
 
 /// The number of slots that hold key sets. Other workloads share these slots.
 const SLOTS: usize = 2;
