@@ -148,6 +148,9 @@ enum Alarm {
 /// The interval between checks of state hashes and sizes.
 const LOOK: Duration = Duration::from_secs(8);
 
+/// The bound on relative clock drift when leases are enabled.
+const LEASE_DRIFT_PPM: u32 = 10_000;
+
 /// The state of one run.
 struct Swarm {
     plan: Plan,

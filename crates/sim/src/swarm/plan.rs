@@ -11,7 +11,7 @@ use kontiki_replica::GroupConfig;
 
 use super::nemesis::combinations;
 use super::nemesis::planned::{FAULTS_FROM, FAULTS_UNTIL, Fault, FaultTarget};
-use super::{FaultKind, SwarmConfig};
+use super::{FaultKind, LEASE_DRIFT_PPM, SwarmConfig};
 use crate::network::Quality;
 use crate::random::Random;
 use crate::store_cluster::{DiskSpeed, StoreConfig};
@@ -196,9 +196,6 @@ pub(super) const AT_STEPS: &[FaultKind] = {
         LeadershipTransfer,
     ]
 };
-
-/// The bound on relative clock drift when leases are enabled.
-pub(super) const LEASE_DRIFT_PPM: u32 = 10_000;
 
 fn fault(is_first: bool, random: &mut Random) -> Fault {
     use FaultKind::*;

@@ -11,8 +11,7 @@ use crate::invariants::{Checked, Violation};
 use crate::network::Quality;
 use crate::random::Random;
 use crate::store_cluster::GROUP;
-use crate::swarm::plan::LEASE_DRIFT_PPM;
-use crate::swarm::{Alarm, FaultKind, Swarm};
+use crate::swarm::{Alarm, FaultKind, LEASE_DRIFT_PPM, Swarm};
 
 /// The cut links, as (from, to) pairs.
 pub(crate) type Cuts = Vec<(NodeId, NodeId)>;
