@@ -10,10 +10,15 @@
 //! - `queue` has one item per accepted command whose reply has not been written. Tickets ascend
 //!   without gaps: an item has one ticket, or one for each part of its command.
 
+pub(crate) mod accounting;
 mod blocking;
+pub(crate) mod cluster;
+pub(crate) mod multi;
+pub(crate) mod pause;
 pub(crate) mod pipeline;
 pub(crate) mod pubsub;
 pub(crate) mod redis;
+pub(crate) mod route;
 pub(crate) mod txn;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -30,31 +35,31 @@ use kontiki_types::{ClientId, GroupId, Instant, Seq};
 use crate::host::{AsHost, Description, Host};
 use crate::subscriptions::Message;
 use crate::types::{Answer, Ask, Request, Target};
+use accounting::{Accounting, CommandRecord};
 use blocking::Blocked;
-use pipeline::accounting::{Accounting, CommandRecord};
+use cluster::slot_map::Map;
+use multi::queue_budget::Reservation;
+use multi::{Transaction, Watched};
+use pause::Paused;
 use pipeline::logged_reads::LoggedReads;
 use pipeline::order::{InFlight, OrderScope, Sequence};
-use pipeline::pause::Paused;
 use pipeline::reply_mode::ReplyMode;
-use pipeline::route::ClusterState;
-use pipeline::scatter_gather::Parts;
 use pubsub::subscriber::{DeferredAction, Subscribed};
 use pubsub::tracking::Caching;
 use redis::acl::{AwaitingUsers, Login, UsersCommand};
 use redis::monitor::MonitorLine;
-use redis::slot_map::Map;
-use txn::multi::{Transaction, Watched};
-use txn::queue_budget::Reservation;
+use route::ClusterState;
+use txn::scatter_gather::Parts;
 use txn::script_retry::Script;
 use txn::snapshot_read::SnapshotRead;
 use txn::two_phase_commit::{CrossGroupTxn, TICKETS};
 
+pub use cluster::slot_map::Port;
+pub use multi::queue_budget::QueueBudget;
 pub use pipeline::reply_size::{reply_bytes, reply_too_large};
 pub use redis::local::COMPATIBLE_WITH;
 pub use redis::monitor::quoted;
-pub use redis::slot_map::Port;
 pub use txn::native::{StampedWrite, native_command};
-pub use txn::queue_budget::QueueBudget;
 
 /// Budget for the estimated replies of a connection's unanswered commands. It keeps few requests in
 /// flight for a client that fetches large values without reading them.
@@ -366,7 +371,8 @@ impl Connection {
             Step::Turn(turn) => self.push(CommandState::Turn(turn), silent),
             Step::Map(map) => {
                 let me = (host.node_id(), self.port);
-                let bytes = redis::slot_map::encoded(map, &host.routing_table(), me, self.protocol);
+                let bytes =
+                    cluster::slot_map::encoded(map, &host.routing_table(), me, self.protocol);
                 self.push(CommandState::Encoded(bytes), silent);
             }
             Step::Hold(held) => {
@@ -395,7 +401,7 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) {
         let host = host.as_host();
-        if pipeline::pause::is_question(ticket) {
+        if pause::is_question(ticket) {
             return self.on_pause_answer(ticket, &answer, host, requests);
         }
         // Find the item whose ticket range contains the ticket.

@@ -17,7 +17,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Instant, LogTime, Seq, Slot};
 
 use super::pipeline::order::OrderScope;
-use super::pipeline::route::CROSS_SLOT;
+use super::route::CROSS_SLOT;
 use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS};
 use super::{CommandState, Connection, HeldCommand, Item, Step, error, reply_of};
 use crate::host::{AsHost, CrossSlot, Host};

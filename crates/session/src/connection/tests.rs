@@ -24,14 +24,14 @@ use crate::subscriptions::{Heard, Subscriptions};
 use crate::tracking::{Tracking, TrackingNews};
 use crate::types::RETENTION_MILLIS;
 
-mod behind;
-mod beside_redis;
 mod blocking;
 mod client_reply;
-mod messages;
+mod logged_reads;
 mod monitor;
 mod pause;
+mod pubsub;
 mod queueing;
+mod redis_parity;
 mod sharded;
 mod tracking;
 mod users;

@@ -6,8 +6,8 @@ use kontiki_kv::command::wrong_arity;
 use kontiki_types::Slot;
 
 use super::local;
-use super::slot_map::{self, Map};
-use crate::connection::pipeline::scatter_gather::Parts;
+use crate::connection::cluster::slot_map::{self, Map};
+use crate::connection::txn::scatter_gather::Parts;
 use crate::connection::{Connection, HeldCommand, Step, error};
 use crate::host::Host;
 use crate::routing_table::RoutingTable;

@@ -8,16 +8,16 @@ use kontiki_types::DATABASES;
 
 use super::acl::asks_for_users;
 use super::client::{attribute, bad_name};
-use super::mode;
-use crate::connection::pipeline::route::ClusterState;
+use crate::connection::cluster;
 use crate::connection::pubsub::subscriber::{DeferredAction, Subscribed, pubsub};
+use crate::connection::route::ClusterState;
 use crate::connection::{Connection, HeldCommand, Step, error};
 use crate::host::Host;
 use crate::subscriptions::Topic;
 
 impl Connection {
     pub(crate) fn local(&mut self, name: &str, args: &[Bytes], host: &dyn Host) -> Step {
-        if let Some(refusal) = mode::refusal(name, host) {
+        if let Some(refusal) = cluster::refusal(name, host) {
             return Step::Reply(refusal);
         }
         // Every command with subcommands supports `HELP`.

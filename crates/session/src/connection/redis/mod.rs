@@ -4,6 +4,4 @@ pub(crate) mod acl;
 pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod local;
-pub(crate) mod mode;
 pub(crate) mod monitor;
-pub(crate) mod slot_map;

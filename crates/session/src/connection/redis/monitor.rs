@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::table::{Entry, Flag};
 
-use crate::connection::pipeline::accounting::without_secrets;
+use crate::connection::accounting::without_secrets;
 use crate::connection::pubsub::subscriber::DeferredAction;
 use crate::connection::{CommandState, Connection, Item, Step};
 use crate::host::Host;

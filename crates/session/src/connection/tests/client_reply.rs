@@ -1,6 +1,6 @@
 //! Differential tests of `CLIENT REPLY`, also inside `MULTI`, against Redis 7.0.
 
-use super::beside_redis::{Ours, Server, numbers, without_ids};
+use super::redis_parity::{Ours, Server, numbers, without_ids};
 
 const COMMANDS: [&str; 21] = [
     "CLIENT REPLY ON",

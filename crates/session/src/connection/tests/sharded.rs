@@ -11,11 +11,11 @@ use super::*;
 use crate::routing_table::GroupPlace;
 use crate::types::{NodeInfo, Readiness};
 
-mod joint;
 mod mode;
-mod moment;
 mod scripts;
+mod snapshot_read;
 mod topology;
+mod two_phase_commit;
 
 /// The slots of the keys `b`, `c` and `a`, owned by groups 1, 2 and 3.
 const B: u16 = 3300;

@@ -2,7 +2,7 @@
 
 use kontiki_kv::ChangedKeys;
 
-use super::beside_redis::{Ours, Server, numbers, without_ids};
+use super::redis_parity::{Ours, Server, numbers, without_ids};
 use super::*;
 
 const COMMANDS: [&str; 34] = [

@@ -10,7 +10,7 @@ use kontiki_kv::{Reply, RequestId};
 use kontiki_types::{ClientId, Slot};
 
 use super::two_phase_commit::CrossGroupTxn;
-use crate::connection::pipeline::route::is_whole_keyspace;
+use crate::connection::route::is_whole_keyspace;
 use crate::connection::{CommandState, Connection, ConnectionLimits, error, parse_by};
 use crate::host::AsHost;
 use crate::routing_table::RoutingTable;

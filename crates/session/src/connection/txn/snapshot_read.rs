@@ -21,7 +21,7 @@ use kontiki_types::{LogTime, Seq, Slot};
 
 use super::two_phase_commit::CrossGroupTxn;
 use crate::connection::pipeline::order::OrderScope;
-use crate::connection::pipeline::scatter_gather::PARTS_MAX;
+use crate::connection::txn::scatter_gather::PARTS_MAX;
 use crate::connection::{CommandState, Connection, error, reply_of};
 use crate::host::Host;
 use crate::routing_table::RoutingTable;

@@ -30,7 +30,7 @@ use kontiki_types::{GroupId, Instant, LogTime, Seq, Slot};
 
 use crate::connection::pipeline::logged_reads::as_write;
 use crate::connection::pipeline::order::OrderScope;
-use crate::connection::pipeline::route::CROSS_SLOT;
+use crate::connection::route::CROSS_SLOT;
 use crate::connection::{CommandState, Connection, error, reply_of};
 use crate::host::{CrossSlot, Host};
 use crate::types::{Answer, Ask, Failure, RETENTION_MILLIS, Request, Target};

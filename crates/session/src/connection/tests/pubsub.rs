@@ -1,6 +1,6 @@
 //! Tests of pub/sub.
 
-use super::beside_redis::{Ours, Server, numbers, without_ids};
+use super::redis_parity::{Ours, Server, numbers, without_ids};
 use super::*;
 use crate::subscriptions::Topic;
 

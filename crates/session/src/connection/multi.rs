@@ -5,6 +5,9 @@
 //! exceed the limit is rejected when it is queued. All transactions and watched keys of a node also
 //! share a memory [budget](crate::connection::QueueBudget).
 
+pub(crate) mod acl_check;
+pub(crate) mod queue_budget;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -12,12 +15,12 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::{CommandList, Parsed, Read};
 use kontiki_kv::table::{self, Flag};
 
-use super::acl_check::QueuedRequests;
-use crate::connection::pipeline::pause::may_write;
+use super::multi::acl_check::QueuedRequests;
+use crate::connection::cluster::slot_map;
+use crate::connection::pause::may_write;
 use crate::connection::pipeline::reply_mode::Switch;
 use crate::connection::pubsub::subscriber::DeferredAction;
 use crate::connection::redis::monitor::MonitorLine;
-use crate::connection::redis::slot_map;
 use crate::connection::{Connection, HeldCommand, Item, Step, error, parse_bounded};
 use crate::host::Host;
 use crate::types::Failure;

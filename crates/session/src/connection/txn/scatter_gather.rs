@@ -15,8 +15,8 @@ use kontiki_kv::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest}
 use kontiki_kv::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
 use kontiki_types::{GroupId, NodeId, Seq, Slot};
 
-use super::order::OrderScope;
-use super::route::first_led;
+use crate::connection::pipeline::order::OrderScope;
+use crate::connection::route::first_led;
 use crate::connection::txn::two_phase_commit::ASKED_MAX;
 use crate::connection::{CommandState, Connection, error};
 use crate::host::Host;

@@ -6,7 +6,7 @@ use kontiki_types::Instant;
 
 use super::*;
 use crate::connection::StampedWrite;
-use crate::connection::pipeline::route::CROSS_SLOT;
+use crate::connection::route::CROSS_SLOT;
 
 impl Client {
     /// Returns the only pending request, which must be a 2PC step.

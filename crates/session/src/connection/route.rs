@@ -14,9 +14,9 @@ use kontiki_kv::command::sort::finds_other_slots;
 use kontiki_kv::command::{Parsed, Read, Spread, scripts};
 use kontiki_types::{GroupId, NodeId, SLOTS, Slot, key_in};
 
-use super::scatter_gather::Parts;
-use crate::connection::redis::slot_map;
-use crate::connection::txn::multi::Watched;
+use super::txn::scatter_gather::Parts;
+use crate::connection::cluster::slot_map;
+use crate::connection::multi::Watched;
 use crate::connection::txn::snapshot_read::SnapshotRead;
 use crate::connection::txn::two_phase_commit::CrossGroupTxn;
 use crate::connection::{Connection, HeldCommand, Step, error};

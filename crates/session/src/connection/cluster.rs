@@ -8,6 +8,8 @@
 //!
 //! Invariant: only the settings, the port and a connection's own commands decide how it is treated.
 
+pub(crate) mod slot_map;
+
 use kontiki_kv::Reply;
 use kontiki_types::NodeId;
 

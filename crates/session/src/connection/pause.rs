@@ -4,7 +4,7 @@
 //! of its connection. A command that would be rejected anyway is not paused. A client that was
 //! already blocked stays blocked, and pops nothing until the pause ends.
 //!
-//! Commands wait for the [topology](super::topology) by the same mechanism.
+//! Commands wait for the [topology](super::pipeline::topology) by the same mechanism.
 
 use bytes::Bytes;
 use kontiki_kv::command::{Parsed, Write, no_writes};
