@@ -5,6 +5,19 @@
 //! ([`Write::execute`]). A [`Read`] executes on one replica ([`Read::execute`]). Replies and error
 //! messages are those of Redis 7.0.
 //!
+//! # Layers
+//! This module defines the enums that all layers share, and the registry of commands. Each layer
+//! imports only from those listed before it:
+//!
+//! | modules | contents |
+//! |---|---|
+//! | `numeric`, `glob`, `framework` | the building blocks of a command |
+//! | `slot_ranges`, `txn` | per-group parts of keyspace commands; two-phase commit steps |
+//! | `generic`, `types`, `scripting` | the commands |
+//! | `table` | lookup by name and by log tag, and parsing |
+//! | `server` | node-local commands, and ACL users, whose rules name table entries |
+//! | `dispatch` | execution, log encoding and properties of any [`Parsed`] command |
+//!
 //! # Adding a data type
 //! Create a file with its commands, and list it in `TABLES`. Each command needs:
 //! 1. an [`Entry`](table::Entry), with its name, arity, flags, key specifications, documentation
@@ -16,7 +29,7 @@
 //! Parsing, log encoding, routing, COMMAND and the command reference are all derived from these. A
 //! duplicate name or tag fails to compile.
 //!
-//! Invariants
+//! # Invariants
 //! - Execution is a deterministic function of the state and the command: no clock, no randomness,
 //!   no platform-dependent arithmetic. Relative expiries count from the state's log time
 //!   ([`Access::now`](crate::Access::now)), and RANDOMKEY carries its random number.
@@ -27,36 +40,41 @@
 //! Connection and server commands (HELLO, CLIENT, MULTI, …) have only an entry; the node handles
 //! them itself.
 
-pub mod glob;
-
+pub(crate) mod dispatch;
 pub(crate) mod framework;
 pub mod generic;
+pub mod glob;
 pub(crate) mod numeric;
 pub mod scripting;
 pub(crate) mod server;
+pub(crate) mod slot_ranges;
 pub mod table;
 pub mod txn;
 pub(crate) mod types;
-pub(crate) mod slot_ranges;
-pub(crate) mod dispatch;
 
 use bytes::Bytes;
+use kontiki_types::{ClientId, LogTime};
+use kontiki_values::{Kind, Reply};
 
-pub use framework::error::{unknown, wrong_arity, wrong_subcommand};
+use txn::steps::TxnStep;
+
 pub use dispatch::execute::no_steward;
 pub use dispatch::log_format::CommandList;
-pub use framework::traits::{Command, Cost, Gather, Parsed, Read, ReadCommand, Shared, Spread, Write, WriteCommand};
-pub use framework::traits::{FEW, LARGE};
+pub use framework::blocking::Blocking;
+pub use framework::error::{unknown, wrong_arity, wrong_subcommand};
+pub use framework::system_keys::LASTING;
+pub use framework::traits::{
+    Command, Cost, FEW, Gather, LARGE, ReadCommand, Shared, Spread, WriteCommand,
+};
 pub use generic::deadline::{Deadline, Expiry};
-pub use slot_ranges::SlotRanges;
 pub use generic::{dump, expiry, keys, keyspace, sort};
 pub use kontiki_values::codec::{DecodeError, VERSION};
 pub use numeric::long_double::Extended;
 pub use numeric::text::format_f64;
 pub use scripting::{functions, no_writes, scripts};
 pub use server::users;
+pub use slot_ranges::SlotRanges;
 pub use table::{blocking, parse, parse_in};
-pub use types::lists::blocking::Blocking;
 pub use types::{
     bit_fields, bits, geo, hashes, hyperloglog, lcs, lists, numbers, sets, sorted_sets, streams,
     strings,
@@ -64,7 +82,214 @@ pub use types::{
 
 pub use kontiki_values::position::ScanPosition;
 
-/// All commands, by file.
+/// A parsed request.
+///
+/// The set of data commands is open: [`Read::Data`] and [`Write::Data`] hold any type declared with
+/// `command!`. The other variants are internal system commands, which clients cannot name.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Parsed {
+    /// A read, which executes on one replica.
+    Read(Read),
+    /// A write, which executes on every replica at apply time.
+    Write(Write),
+}
+
+/// A command that may modify the state.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Write {
+    /// A data command.
+    Data(Shared<dyn WriteCommand>),
+    /// One group's part of FLUSHDB or FLUSHALL, which flushes those of `slots` that the group
+    /// serves. The completion record is stored in the first slot. The reply is that of
+    /// [`Read::CountSlots`], with OK in place of the count.
+    FlushSlots {
+        /// Sorted, inclusive slot ranges.
+        slots: SlotRanges,
+    },
+    /// EXEC: executes `commands` in order. If a watched key has changed, it has no effect and
+    /// replies [`Reply::NilArray`].
+    Exec {
+        /// The watched keys, with their versions at the time of WATCH ([`Read::Versions`]).
+        watched: Vec<(Bytes, u64)>,
+        /// The queued commands. Transactions cannot be nested.
+        commands: Vec<Parsed>,
+    },
+    /// A native API transaction. Like EXEC, but compares the versions of [`Read::GetWithVersion`],
+    /// where 0 requires the key to be absent.
+    Transaction {
+        /// The keys to compare, with their expected versions.
+        compare: Vec<(Bytes, u64)>,
+        /// The commands to execute, in order. Transactions cannot be nested.
+        commands: Vec<Parsed>,
+    },
+    /// Native API compare-and-set: sets `key` if its version is `version`. Replies with an array of
+    /// 1 and the new version, or of 0 and the current version (0 if absent).
+    PutIfVersion {
+        /// The key.
+        key: Bytes,
+        /// The new value, which has no expiry.
+        value: Bytes,
+        /// The expected version, or 0 to create the key.
+        version: u64,
+    },
+    /// Native API: sets a key to a serialised collection, as exported by a view.
+    PutForm {
+        /// The key.
+        key: Bytes,
+        /// The value's type.
+        kind: Kind,
+        /// The value in its row encoding.
+        form: Bytes,
+        /// The expiry in milliseconds of log time, or 0 for none.
+        expires: u64,
+        /// The number of elements already stored, for a later part of a large collection. 0 for the
+        /// first or only part.
+        before: u64,
+    },
+    /// A whole-keyspace command scoped to one database. Commands on individual keys need no such
+    /// wrapper, because stored keys include their database ([`key_in`](kontiki_types::key_in)).
+    InDatabase {
+        /// The database index.
+        database: u8,
+        /// The command. Not a transaction, a slot ownership command or another `InDatabase`.
+        write: Box<Write>,
+    },
+    /// A two-phase commit step of a cross-group transaction.
+    Joint {
+        /// The step.
+        step: Box<TxnStep>,
+    },
+    /// An opaque write to the group's slot ownership component (`SlotOwnership`), which replies
+    /// with opaque bytes. It is exempt from the ownership check, and cannot be part of a
+    /// transaction.
+    Steward {
+        /// The encoded ownership command.
+        call: Bytes,
+    },
+}
+
+/// A read-only command.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Read {
+    /// A data command.
+    Data(Shared<dyn ReadCommand>),
+    /// A constant reply. Inside EXEC, it stands in for a connection command such as PING, or for a
+    /// command whose error is deferred until execution.
+    Answer(Reply),
+    /// One of two precomputed replies, depending on whether a key exists. Used for OBJECT REFCOUNT,
+    /// for OBJECT IDLETIME and FREQ at cluster version 1, and for argument errors that Redis
+    /// reports only after it has found the key.
+    IfLive {
+        /// The key.
+        key: Bytes,
+        /// The reply if the key exists.
+        live: Reply,
+        /// The reply if the key is absent.
+        absent: Reply,
+    },
+    /// Like `IfLive`, for a command on one value type. Redis reports WRONGTYPE before it checks the
+    /// arguments.
+    IfKind {
+        /// The key.
+        key: Bytes,
+        /// The expected type.
+        kind: Kind,
+        /// The reply if the key holds that type.
+        live: Reply,
+        /// The reply if the key is absent.
+        absent: Reply,
+    },
+    /// One group's part of DBSIZE, routed to the owner of the first slot. Replies with an array of
+    /// the key count in those of `slots` that the group serves, and an array of the remaining
+    /// ranges (first, last, first, last, …).
+    CountSlots {
+        /// Sorted, inclusive slot ranges.
+        slots: SlotRanges,
+    },
+    /// One group's part of KEYS. The reply is that of [`Read::CountSlots`], with an array of keys
+    /// in place of the count.
+    KeysOfSlots {
+        /// Sorted, inclusive slot ranges.
+        slots: SlotRanges,
+        /// The glob pattern that keys must match.
+        pattern: Option<Bytes>,
+        /// The maximum number of keys.
+        limit: u64,
+    },
+    /// The read behind WATCH. Replies with an array of the keys' versions
+    /// ([`Access::version`](crate::Access::version)).
+    Versions {
+        /// The keys.
+        keys: Vec<Bytes>,
+    },
+    /// A readiness check for blocked clients. Replies with an array of how many clients each
+    /// command could serve now ([`ReadCommand::ready`]), with -1 for a command that would fail.
+    Ready {
+        /// The commands.
+        attempts: Vec<Parsed>,
+        /// Whether to report the next change to each command's first key (`Machine::changed`).
+        watches: bool,
+    },
+    /// The start of a blocking read; see [`ReadCommand::awaited_from_now`]. Replies with one
+    /// element per read: a one-element array of its reply if it found data, otherwise a set of the
+    /// [encoded](Read::encode) reads to retry.
+    Begin {
+        /// The reads.
+        reads: Vec<Parsed>,
+    },
+    /// A registration of a blocked client, which waits until one of its attempts is
+    /// [ready](Read::Ready). The leader of the keys' group handles it, and may reply more than
+    /// once. The state machine itself replies [`Reply::Nil`].
+    Wait {
+        /// The session of the blocked connection.
+        client: ClientId,
+        /// The log time at which the client blocked. The longest-waiting client is served first.
+        since: LogTime,
+        /// Whether the client has only just blocked, in which case a failing attempt counts as
+        /// ready.
+        is_new: bool,
+        /// The commands to retry, one per key. An empty list cancels the registration.
+        attempts: Vec<Parsed>,
+    },
+    /// Native API: replies with an array of the value (or nil) and the version (0 if absent).
+    GetWithVersion {
+        /// The key.
+        key: Bytes,
+    },
+    /// The read counterpart of [`Write::InDatabase`].
+    InDatabase {
+        /// The database index.
+        database: u8,
+        /// The command.
+        read: Box<Read>,
+    },
+    /// One group's part of a snapshot read: several reads against the same state. Replies with an
+    /// array of their replies, and an array of key versions in the order of [`Read::each_key`].
+    Dated {
+        /// The reads.
+        reads: Vec<Parsed>,
+        /// Additional keys whose versions are returned.
+        watched: Vec<Bytes>,
+    },
+    /// A fetch of entire values ([`Values`](crate::Values)), for a read that the gateway executes
+    /// itself.
+    Values {
+        /// The keys.
+        keys: Vec<Bytes>,
+    },
+    /// A query for the unresolved cross-group transactions ([`Unresolved`](crate::Unresolved)). It
+    /// is exempt from the ownership check.
+    Unsettled {},
+    /// An opaque query to the group's slot ownership component (`SlotOwnership`), which replies
+    /// with opaque bytes. It is exempt from the ownership check, and cannot be part of a
+    /// transaction.
+    Steward {
+        /// The encoded ownership query.
+        query: Bytes,
+    },
+}
+
+/// The command registry: all entries, by file. [`table`] indexes it at compile time.
 const TABLES: &[&[&table::Entry]] = &[
     types::strings::COMMANDS,
     types::numbers::COMMANDS,
@@ -101,9 +326,6 @@ const TABLES: &[&[&table::Entry]] = &[
     server::admin::COMMANDS,
     server::users::COMMANDS,
 ];
-
-/// The system keys that survive FLUSHALL: the function libraries and the ACL users.
-pub static LASTING: [&Bytes; 2] = [&scripting::functions::KEY, &server::users::KEY];
 
 /// The longest value that a command may grow from a shorter one (APPEND, SETRANGE, SETBIT,
 /// BITFIELD). It is 8 MiB, the default maximum size of a log entry. Redis calls this limit

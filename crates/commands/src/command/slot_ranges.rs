@@ -10,8 +10,9 @@ use kontiki_types::Slot;
 use kontiki_values::Reply;
 use kontiki_values::position::ScanPosition;
 
-use super::generic::keyspace::list_key;
-use crate::{Access, AccessMut};
+use super::framework::reply::name;
+use super::glob;
+use crate::{Access, AccessMut, Meter};
 
 /// Sorted, disjoint, inclusive slot ranges.
 pub type SlotRanges = Vec<(Slot, Slot)>;
@@ -121,4 +122,18 @@ fn answer(first: Reply, left: &[(Slot, Slot)]) -> Reply {
     let number = |slot: Slot| Reply::Integer(i64::from(slot.get()));
     let left = left.iter().flat_map(|(first, last)| [number(*first), number(*last)]);
     Reply::Array(vec![first, Reply::Array(left.collect())])
+}
+
+/// Adds a key's name to the reply of KEYS, if it matches the pattern.
+pub(crate) fn list_key(
+    meter: Meter<'_>,
+    pattern: Option<&[u8]>,
+    key: &Bytes,
+    found: &mut Vec<Reply>,
+) -> Result<(), Reply> {
+    let name = name(key);
+    if glob::selects(meter, pattern, &name)? {
+        found.push(meter.element(Reply::Bulk(name))?);
+    }
+    Ok(())
 }

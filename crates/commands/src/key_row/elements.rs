@@ -2,16 +2,17 @@
 
 use std::iter::once;
 
-use crate::KeyRow;
-use crate::command::format_f64;
 use bytes::Bytes;
 use kontiki_values::collection::Typed;
 use kontiki_values::collection::hash::Hash;
 use kontiki_values::collection::list::List;
-pub(crate) use kontiki_values::collection::set::Set;
+use kontiki_values::collection::set::Set;
 use kontiki_values::collection::sorted_set::SortedSet;
 use kontiki_values::collection::stream::{Id, Stream};
 use kontiki_values::{BadBytes, Kind};
+
+use crate::KeyRow;
+use crate::command::format_f64;
 
 impl KeyRow {
     /// Returns the value's elements in order, each as a list of strings: a hash field and its

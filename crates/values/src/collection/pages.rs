@@ -17,36 +17,17 @@
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use kontiki_types::injection::{InjectedBug, injected};
 
 use super::tree::link::{Link, NodeRef, Reader};
+use super::tree::page_mark::PageMark;
 use super::tree::{Child, Node, Rank, Tree, WIDTH};
+pub use super::tree::{Home, Part};
 use crate::BadBytes;
 use crate::encoding::{Cursor, put_varint};
-
-/// The location of a collection's pages: their generation and edition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Home {
-    /// The generation, which identifies the pages within the slot.
-    pub life: u64,
-    /// The key's version when its pages were last written.
-    pub(crate) edition: u64,
-}
-
-/// An item of a tree.
-pub trait Part: Clone {
-    /// Returns the item's approximate size in a page.
-    fn bytes(&self) -> usize;
-
-    /// Returns a sort prefix that never decreases along an ordered tree. Meaningless in an
-    /// unordered tree.
-    fn rank(&self) -> u64 {
-        0
-    }
-}
 
 /// An item that can be stored in a page.
 pub trait Stored: Part + Debug + Send + Sync + 'static {
@@ -56,53 +37,6 @@ pub trait Stored: Part + Debug + Send + Sync + 'static {
     /// Decodes an item from `cursor`, which must be over `form`. The item does not keep `form`
     /// alive.
     fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes>;
-}
-
-/// A node's page number (0 if it has none yet) and dirty bit.
-///
-/// It is atomic because it is set while other threads read the node. Only the marks of an unshared
-/// node may change their value.
-#[derive(Debug)]
-pub(super) struct PageMark(AtomicU64);
-
-const CHANGED: u64 = 1;
-
-impl PageMark {
-    fn written(page: u64) -> Self {
-        Self(AtomicU64::new(page << 1))
-    }
-
-    fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    pub(super) fn page(&self) -> Option<u64> {
-        Some(self.get() >> 1).filter(|page| *page > 0)
-    }
-
-    pub(super) fn changes(&mut self) {
-        *self.0.get_mut() |= CHANGED;
-    }
-
-    fn is_changed(&self) -> bool {
-        self.get() & CHANGED > 0
-    }
-
-    fn write(&self, page: u64) {
-        self.0.store(page << 1, Ordering::Relaxed);
-    }
-}
-
-impl Default for PageMark {
-    fn default() -> Self {
-        Self(AtomicU64::new(CHANGED))
-    }
-}
-
-impl Clone for PageMark {
-    fn clone(&self) -> Self {
-        Self(AtomicU64::new(self.get()))
-    }
 }
 
 /// A tree node that can be stored as a row.

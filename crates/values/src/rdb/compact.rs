@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::Reader;
+use super::reader::{PART_BYTES, Reader};
 use crate::BadBytes;
 use crate::integer::format_i64;
 
@@ -27,9 +27,23 @@ type Next = Box<dyn FnMut(&mut Reader) -> Result<Option<Bytes>, BadBytes>>;
 
 const END: u8 = 0xff;
 
+impl Reader {
+    /// Reads a string in a compact encoding, and returns its elements.
+    pub(super) fn unpacked(&mut self, packing: Packing) -> Result<Vec<Bytes>, BadBytes> {
+        let mut packed = Self::new(self.string()?);
+        let mut next = packing.elements(&mut packed)?;
+        let mut elements = Vec::new();
+        while let Some(element) = next(&mut packed)? {
+            self.spend(PART_BYTES)?;
+            elements.push(element);
+        }
+        Ok(elements)
+    }
+}
+
 impl Packing {
     /// Reads the header, and returns a function that reads the elements.
-    pub(super) fn elements(self, packed: &mut Reader) -> Result<Next, BadBytes> {
+    fn elements(self, packed: &mut Reader) -> Result<Next, BadBytes> {
         Ok(match self {
             Self::ListPack => {
                 // The length in bytes, and the number of elements.

@@ -6,17 +6,18 @@
 //!
 //! The writer uses the plain encodings of version 10, which Redis 7.0 and later can read. The
 //! reader accepts all encodings of versions 1 to 14 (Redis 8.8) and of Valkey's version 80,
-//! including compact encodings (`packed`) and compressed strings. A type's layout never changes, so
+//! including compact encodings (`compact`) and compressed strings. A type's layout never changes, so
 //! decoding goes by the type byte. The version only distinguishes Redis' types from Valkey's.
 //!
 //! Invariant: decoding arbitrary bytes never panics, and allocates only for data that is actually
 //! present. Decompressed and unpacked data counts against a per-value [budget](Reader).
 
+mod compact;
 mod crc64;
+mod encode;
 mod field_expiry;
 mod file;
 mod lzf;
-mod compact;
 mod reader;
 mod stream;
 #[cfg(test)]
@@ -32,8 +33,8 @@ use crate::collection::list::{End, List};
 use crate::collection::set::Set;
 use crate::collection::sorted_set::{Scored, SortedSet};
 use crate::{BadBytes, Value};
-pub use file::{Format, Item, Record, VERSION_BYTES, item, version};
 use compact::Packing;
+pub use file::{Format, Item, Record, VERSION_BYTES, item, version};
 pub use reader::Reader;
 use reader::read_f64;
 pub use unsupported::Unsupported;
@@ -114,7 +115,7 @@ pub fn checksum(sum: u64, bytes: &[u8]) -> u64 {
 /// # Errors
 /// Fails if the value is a collection whose stored bytes are corrupt.
 pub fn dump(value: &Value) -> Result<Bytes, BadBytes> {
-    writer::value(value).map(seal)
+    encode::value(value).map(seal)
 }
 
 /// Turns `content` into a payload by appending the version and checksum.

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::lzf;
-use super::compact::Packing;
 use crate::BadBytes;
 use crate::integer::format_i64;
 
@@ -11,7 +10,7 @@ use crate::integer::format_i64;
 const BUDGET: usize = 64 << 20;
 
 /// The approximate memory overhead per decoded element.
-const PART_BYTES: usize = size_of::<Bytes>();
+pub(super) const PART_BYTES: usize = size_of::<Bytes>();
 
 /// A reader over an RDB file or payload, with a memory budget for each value.
 #[derive(Clone, Debug)]
@@ -156,18 +155,6 @@ impl Reader {
             Length::Special(_) => return Err(BadBytes::new("RDB: unknown string encoding")),
         };
         self.take(stored).map(drop)
-    }
-
-    /// Reads a string in a compact encoding, and returns its elements.
-    pub(super) fn unpacked(&mut self, packing: Packing) -> Result<Vec<Bytes>, BadBytes> {
-        let mut packed = Self::new(self.string()?);
-        let mut next = packing.elements(&mut packed)?;
-        let mut elements = Vec::new();
-        while let Some(element) = next(&mut packed)? {
-            self.spend(PART_BYTES)?;
-            elements.push(element);
-        }
-        Ok(elements)
     }
 
     /// Charges `bytes` of memory to the budget.

@@ -9,11 +9,11 @@ use kontiki_types::{ClusterVersion, split_key};
 use kontiki_values::collection::stream::PENDING_PARTS;
 use kontiki_values::{Kind, Reply};
 
-use crate::command::framework::traits::{Parsed, Read, Write};
 use crate::command::generic::keys::ObjectUse;
 use crate::command::generic::keyspace::ScanRequest;
 use crate::command::table::tags;
 use crate::command::types::lcs::RefusedLcs;
+use crate::command::{Parsed, Read, Write};
 
 impl Parsed {
     /// Returns the cluster version that a group needs to execute the command.

@@ -8,12 +8,10 @@ use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::{Kind, Reply, Value};
 
-use crate::command::framework::error;
-use crate::command::framework::traits::{Parsed, Read, Write};
 use crate::budget::logical_bytes;
-use crate::command::slot_ranges;
+use crate::command::framework::{blocking, error};
 use crate::command::txn::steps::{TransferredValue, Values};
-use crate::command::types::lists::blocking;
+use crate::command::{Parsed, Read, Write, slot_ranges};
 use crate::{Access, AccessMut, EventClass, Record};
 
 impl Write {

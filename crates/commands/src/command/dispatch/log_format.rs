@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use kontiki_values::codec::{DecodeError, Field, Reader, VERSION, decode, tagged};
 
-use crate::command::framework::traits::{Parsed, Read, Write};
 use crate::command::table::tags;
+use crate::command::{Parsed, Read, Write};
 
 /// The tag of a slot ownership write.
 const OWNERSHIP_TAG: u8 = 24;

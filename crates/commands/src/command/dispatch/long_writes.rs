@@ -7,9 +7,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::command::framework::traits::{Cost, Parsed, Write};
 use crate::TxnStep;
+use crate::command::framework::traits::Cost;
 use crate::command::table::tags;
+use crate::command::{Parsed, Write};
 
 /// The tags of EXEC and of native transactions.
 const TRANSACTION_TAGS: [u8; 2] = [20, 21];

@@ -1,4 +1,4 @@
-//! Operations on any parsed command: execution, log encoding, and the properties that routing needs.
+//! Operations on any parsed command: execution, log encoding, and properties for routing.
 
 pub(crate) mod cluster_version;
 pub(crate) mod execute;

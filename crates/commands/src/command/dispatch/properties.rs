@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kontiki_types::{LogTime, Slot};
 
-use crate::command::framework::traits::{Cost, Parsed, Read, Spread, Write, WriteCommand};
+use crate::command::framework::traits::{Cost, Spread, WriteCommand};
 use crate::command::table::tags;
+use crate::command::{Parsed, Read, Write};
 use crate::{Access, TxnStep};
 
 impl Parsed {

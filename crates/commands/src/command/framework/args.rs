@@ -79,3 +79,23 @@ pub(crate) fn is(argument: &Bytes, word: &str) -> bool {
 pub(crate) fn fail(text: &'static str) -> Result<Parsed, Reply> {
     Err(error::fixed(text))
 }
+
+/// Parses a cursor like C's `strtoul`: digits with an optional sign, or an empty string. Negative
+/// values wrap around.
+pub(crate) fn cursor(text: &[u8]) -> Option<u64> {
+    let (negative, digits) = match text {
+        [] => return Some(0),
+        [b'-', digits @ ..] => (true, digits),
+        [b'+', digits @ ..] => (false, digits),
+        digits => (false, digits),
+    };
+    if digits.is_empty() {
+        return None;
+    }
+    let mut cursor: u64 = 0;
+    for digit in digits {
+        let digit = digit.is_ascii_digit().then(|| digit - b'0')?;
+        cursor = cursor.checked_mul(10)?.checked_add(u64::from(digit))?;
+    }
+    Some(if negative { cursor.wrapping_neg() } else { cursor })
+}

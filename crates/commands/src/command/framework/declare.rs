@@ -5,7 +5,7 @@
 //! described by an [`Entry`](super::entry::Entry).
 
 pub(crate) use super::traits::{Cost, FEW, Gather, LARGE, ReadCommand, Spread, WriteCommand};
-use super::traits::{Read, Write};
+use crate::command::{Read, Write};
 use bytes::Bytes;
 use kontiki_types::ClusterVersion;
 use kontiki_values::codec::{DecodeError, Reader};

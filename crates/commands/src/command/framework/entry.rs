@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::args::Parser;
+use super::blocking::BlockingParser;
 use super::declare::{CommandEncoding, Declared};
 pub use super::flags::{Category, Flag, Group};
 use crate::command::numeric::text;
-use crate::command::types::lists::blocking::BlockingParser;
 
 /// One command or subcommand.
 #[derive(Debug)]

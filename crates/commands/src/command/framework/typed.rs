@@ -7,12 +7,12 @@ use bytes::Bytes;
 use kontiki_types::LogTime;
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_values::collection::Typed;
+use kontiki_values::collection::blob::Blob;
+use kontiki_values::{Kind, Reply, Value};
 
 use super::error;
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, Record};
-pub(crate) use kontiki_values::collection::blob::Blob;
-use kontiki_values::{Kind, Reply, Value};
 
 /// Returns the string at `key`, for a write command.
 pub(crate) fn string(state: &dyn Access, key: &[u8]) -> Result<Option<Record<Bytes>>, Reply> {

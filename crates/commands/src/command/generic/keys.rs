@@ -10,8 +10,8 @@ use crate::command::framework::declare::{
 };
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::numeric::text;
-use crate::command::types::strings::length;
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, EventClass, Record, Used};
 

@@ -1,18 +1,20 @@
 //! Whole-keyspace commands.
 
 use bytes::Bytes;
-use kontiki_types::{DATABASES, LogTime, PAGE_MARK, Slot, split_key};
+use kontiki_types::{DATABASES, LogTime, PAGE_MARK, Slot};
 use kontiki_values::position::ScanPosition;
 use kontiki_values::{Kind, Reply};
 
 use crate::budget::SLOT_TABLE_STEPS;
-use crate::command::framework::args::{Args, fail, integer, is};
+use crate::command::framework::args::{Args, cursor, fail, integer, is};
 use crate::command::framework::declare::{Cost, ReadCommand, Spread, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group};
 use crate::command::framework::error;
+use crate::command::framework::reply::name;
+use crate::command::slot_ranges::list_key;
 use crate::command::txn::swap_db::{self, Share, still_key};
 use crate::command::{Parsed, glob};
-use crate::{Access, AccessMut, Meter};
+use crate::{Access, AccessMut};
 
 pub(crate) const COMMANDS: &[&Entry] =
     &[&DBSIZE, &FLUSHALL, &FLUSHDB, &KEYS, &RANDOMKEY, &SCAN, &SWAPDB];
@@ -340,11 +342,6 @@ impl ReadCommand for ScanKind {
     }
 }
 
-/// Strips the database prefix from a stored key.
-pub(crate) fn name(key: &Bytes) -> Bytes {
-    key.slice_ref(split_key(key).1)
-}
-
 /// Executes one SCAN call, returning the keys that pass `pattern` and `is_wanted`.
 fn scanned(
     state: &dyn Access,
@@ -369,20 +366,6 @@ fn scanned(
     }
     let cursor = next.map_or(0, ScanPosition::cursor);
     Ok(Reply::Array(vec![Reply::Bulk(cursor.to_string().into()), Reply::Array(found)]))
-}
-
-/// Adds a key's name to the reply of KEYS, if it matches the pattern.
-pub(crate) fn list_key(
-    meter: Meter<'_>,
-    pattern: Option<&[u8]>,
-    key: &Bytes,
-    found: &mut Vec<Reply>,
-) -> Result<(), Reply> {
-    let name = name(key);
-    if glob::selects(meter, pattern, &name)? {
-        found.push(meter.element(Reply::Bulk(name))?);
-    }
-    Ok(())
 }
 
 /// Returns about `count` keys starting at `from`, and the next position. Keys that share a position
@@ -431,24 +414,4 @@ fn scan(args: &Args<'_>) -> Result<Parsed, Reply> {
         }
     }
     Ok(ScanRequest { from, pattern, count, kind }.into())
-}
-
-/// Parses a cursor like C's `strtoul`: digits with an optional sign, or an empty string. Negative
-/// values wrap around.
-pub(crate) fn cursor(text: &[u8]) -> Option<u64> {
-    let (negative, digits) = match text {
-        [] => return Some(0),
-        [b'-', digits @ ..] => (true, digits),
-        [b'+', digits @ ..] => (false, digits),
-        digits => (false, digits),
-    };
-    if digits.is_empty() {
-        return None;
-    }
-    let mut cursor: u64 = 0;
-    for digit in digits {
-        let digit = digit.is_ascii_digit().then(|| digit - b'0')?;
-        cursor = cursor.checked_mul(10)?.checked_add(u64::from(digit))?;
-    }
-    Some(if negative { cursor.wrapping_neg() } else { cursor })
 }

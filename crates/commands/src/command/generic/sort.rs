@@ -7,6 +7,11 @@ use bytes::Bytes;
 use kontiki_types::{ClusterVersion, Slot, hash_tag, is_reserved, key_in, split_key};
 use kontiki_values::codec::fields;
 use kontiki_values::collection::hash::Hash;
+use kontiki_values::collection::list::{End, List};
+use kontiki_values::collection::set::Set;
+use kontiki_values::collection::sorted_set::SortedSet;
+use kontiki_values::collection::{BYTES_MAX, Collection as _};
+use kontiki_values::{Kind, Reply, Value};
 
 use crate::budget::{ELEMENT_BYTES, ELEMENT_STEPS, STORE_PASSES};
 use crate::command::Parsed;
@@ -14,15 +19,10 @@ use crate::command::framework::args::{Args, fail, integer, is};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{store, typed};
 use crate::command::numeric::text;
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, EventClass};
-pub(crate) use kontiki_values::collection::list::{End, List};
-pub(crate) use kontiki_values::collection::set::Set;
-use kontiki_values::collection::sorted_set::SortedSet;
-use kontiki_values::collection::{BYTES_MAX, Collection as _};
-use kontiki_values::{Kind, Reply, Value};
 
 pub(crate) const COMMANDS: &[&Entry] = &[&SORT, &SORT_RO];
 

@@ -8,8 +8,7 @@ use super::{
     resolve, syntax,
 };
 use crate::command::framework::error;
-use crate::command::framework::traits::{Parsed, Write};
-use crate::command::glob;
+use crate::command::{Parsed, Write, glob};
 
 /// Executes COMMAND or one of its subcommands. `args` excludes the word COMMAND.
 pub fn command(args: &[Bytes]) -> Reply {

@@ -8,11 +8,11 @@
 //! notes.
 
 mod describe;
-pub(super) mod tags;
 mod index;
 mod limits;
 mod reference;
 mod syntax;
+pub(super) mod tags;
 mod validate;
 
 use bytes::Bytes;
@@ -25,12 +25,13 @@ pub use limits::check_local_limits;
 pub use reference::page;
 
 use super::framework::args::Args;
+use super::framework::blocking::Blocking;
 pub use super::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use super::framework::error::{self, unknown, wrong_arity};
-use super::framework::traits::{Parsed, Read, Spread};
+use super::framework::traits::Spread;
 use super::scripting::functions::Fcall;
 use super::scripting::scripts::Eval;
-use super::types::lists::blocking::Blocking;
+use crate::command::{Parsed, Read};
 use kontiki_values::Reply;
 
 /// Returns all top-level commands. Subcommands are nested in their containers.

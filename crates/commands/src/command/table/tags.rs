@@ -7,9 +7,8 @@ use kontiki_values::codec::{DecodeError, Reader};
 
 use super::index::same;
 use super::{CommandId, Entry, Flag};
-use crate::command::TABLES;
 use crate::command::framework::declare::{CommandEncoding, Decoder};
-use crate::command::framework::traits::{Read, Write};
+use crate::command::{Read, TABLES, Write};
 
 type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
 type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;

@@ -14,7 +14,6 @@ use kontiki_values::checksum::hash64;
 use kontiki_values::codec::{Field, Reader, fields, tagged};
 use kontiki_values::{BadBytes, Kind, Reply, Value};
 
-use super::swap_db::exchanged_by;
 use crate::command::{Parsed, Write};
 use crate::{Record, WriteRequest};
 
@@ -274,16 +273,6 @@ impl TxnStep {
             Self::Release { keys, .. } => keys.iter().for_each(|(key, _)| visit(key)),
             Self::Withdraw { .. } | Self::Forget { .. } => {}
         }
-    }
-
-    /// Returns whether the step needs the group-wide lock of SWAPDB
-    /// ([`still_key`](crate::still_key)).
-    pub fn needs_stillness(&self) -> bool {
-        let keys = match self {
-            Self::Hold { keys, .. } | Self::Decide(Decision { own: keys, .. }) => keys,
-            _ => return false,
-        };
-        keys.first().is_some_and(|key| exchanged_by(key).is_some())
     }
 
     /// Returns the slot of the step's completion record, if that is not the first key's slot.

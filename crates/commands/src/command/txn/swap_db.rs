@@ -1,6 +1,6 @@
 //! SWAPDB across groups.
 //!
-//! All groups swap two databases in one cross-group transaction ([`TxnStep`](crate::TxnStep)). The
+//! All groups swap two databases in one cross-group transaction ([`TxnStep`]). The
 //! transaction locks a reserved key in each group, whose name encodes the two databases
 //! ([`still_key`]). This is a group-wide lock, which blocks all other reads and writes in the
 //! group.
@@ -15,7 +15,7 @@ use kontiki_types::{ClusterVersion, SLOTS, Slot, is_reserved, key_in, split_key}
 use kontiki_values::codec::fields;
 use kontiki_values::{BadBytes, Kind, Reply};
 
-use super::steps::{TransferredValue, whole, written_bytes};
+use super::steps::{Decision, TransferredValue, TxnStep, whole, written_bytes};
 use crate::budget::{ELEMENT_STEPS, logical_bytes};
 use crate::command::framework::error;
 use crate::command::slot_ranges::{SlotRanges, list, ranges, split};
@@ -40,6 +40,17 @@ pub fn still_key(number: u32, [one, other]: Databases) -> Bytes {
 /// Returns the databases encoded in a group-wide lock key, or `None` for any other key.
 pub fn exchanged_by(key: &[u8]) -> Option<Databases> {
     key.strip_prefix(STILL)?.last_chunk().copied()
+}
+
+impl TxnStep {
+    /// Returns whether the step needs the group-wide lock of SWAPDB ([`still_key`]).
+    pub fn needs_stillness(&self) -> bool {
+        let keys = match self {
+            Self::Hold { keys, .. } | Self::Decide(Decision { own: keys, .. }) => keys,
+            _ => return false,
+        };
+        keys.first().is_some_and(|key| exchanged_by(key).is_some())
+    }
 }
 
 /// One group's share of a swap: its served slots and key count, taken under the group-wide lock.

@@ -4,11 +4,12 @@ use bytes::Bytes;
 use kontiki_values::Reply;
 use kontiki_values::codec::{fields, tagged};
 
-use super::strings::{clamp, length, padded, value_and_expiry};
+use super::strings::{clamp, padded, value_and_expiry};
 use crate::command::framework::args::{Args, fail, integer, is};
 use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{if_string, look_up_string};
 use crate::command::numeric::text;
 use crate::command::{MAX_VALUE_BYTES, Parsed};

@@ -5,9 +5,8 @@ use kontiki_values::codec::fields;
 use kontiki_values::{Kind, Reply};
 
 use crate::Meter;
-use crate::command::framework::args::{Args, integer, is};
+use crate::command::framework::args::{Args, cursor, integer, is};
 use crate::command::framework::error;
-use crate::command::generic::keyspace::cursor;
 use crate::command::{Parsed, Read, glob};
 
 /// The arguments of one scan call.

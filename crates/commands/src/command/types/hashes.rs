@@ -7,11 +7,11 @@ use kontiki_values::{Kind, Reply};
 
 use super::element_scan::{Walk, scan_reply, walk};
 use super::sampling::{Draw, charged_draw, draw_options};
-use super::strings::length;
 use crate::command::framework::args::{Args, fail};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{bulk, collection, extend, keep, look_up};
 use crate::command::numeric::text;
 use crate::command::{Extended, Parsed};

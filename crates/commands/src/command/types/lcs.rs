@@ -8,13 +8,12 @@ use bytes::Bytes;
 use kontiki_values::Reply;
 use kontiki_values::codec::tagged;
 
-use super::strings;
 use crate::Access;
 use crate::command::framework::args::{Args, integer, is};
 use crate::command::framework::declare::{Cost, ReadCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
-use crate::command::framework::error;
 use crate::command::framework::typed::look_up_string;
+use crate::command::framework::{error, reply};
 
 pub(crate) const COMMANDS: &[&Entry] = &[&LCS];
 
@@ -214,12 +213,12 @@ fn runs(first: &[u8], second: &[u8], up: &Bits) -> Vec<LcsMatch> {
 
 fn indexes(runs: &[LcsMatch], length: i64, min_length: u64, with_length: bool) -> Reply {
     let range = |start: usize, length: usize| {
-        Reply::Array(vec![strings::length(start), strings::length(start + length - 1)])
+        Reply::Array(vec![reply::length(start), reply::length(start + length - 1)])
     };
     let matches = runs.iter().filter(|run| run.length as u64 >= min_length).map(|run| {
         let mut found = vec![range(run.first, run.length), range(run.second, run.length)];
         if with_length {
-            found.push(strings::length(run.length));
+            found.push(reply::length(run.length));
         }
         Reply::Array(found)
     });

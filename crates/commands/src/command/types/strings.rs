@@ -11,6 +11,7 @@ use crate::command::framework::declare::{
 };
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{if_string, look_up_string, string};
 use crate::command::generic::deadline::{
     Expiry, ExpiryOption, ExpiryOptions, ResolvedExpiry, deadline,
@@ -586,9 +587,4 @@ pub(crate) fn padded(value: &[u8], length: usize) -> Vec<u8> {
     copy.extend_from_slice(value);
     copy.resize(value.len().max(length), 0);
     copy
-}
-
-/// Converts a length to an integer reply. Lengths are far below `i64::MAX`.
-pub(crate) fn length(bytes: usize) -> Reply {
-    Reply::Integer(bytes.cast_signed() as i64)
 }

@@ -3,8 +3,8 @@
 mod block;
 mod group;
 mod id;
-mod pending_parts;
 mod lag;
+mod pending_parts;
 
 use std::ops::Range;
 use std::sync::Arc;

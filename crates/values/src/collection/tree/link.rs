@@ -7,7 +7,7 @@ use super::Node;
 
 /// A pointer to a node, which may still have to be loaded from its page.
 #[derive(Clone, Debug)]
-pub(crate) enum Link<T> {
+pub(in crate::collection) enum Link<T> {
     Read(Arc<Node<T>>),
     /// A lazily loaded node. Shared between copies of the tree, so that its page is read only once.
     Unread(Arc<Unread<T>>),
@@ -15,7 +15,7 @@ pub(crate) enum Link<T> {
 
 /// See [`Link::Unread`].
 #[derive(Debug)]
-pub(crate) struct Unread<T> {
+pub(in crate::collection) struct Unread<T> {
     node: OnceLock<Arc<Node<T>>>,
     place: NodeRef,
     reader: Arc<dyn Reader<T>>,
@@ -23,27 +23,27 @@ pub(crate) struct Unread<T> {
 
 /// A reference to a node's page.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct NodeRef {
+pub(in crate::collection) struct NodeRef {
     /// The page number.
-    pub(crate) page: u64,
+    pub(in crate::collection) page: u64,
     /// The number of items in the subtree.
-    pub(crate) count: usize,
+    pub(in crate::collection) count: usize,
     /// The node's depth, 0 for the root.
-    pub(crate) depth: usize,
+    pub(in crate::collection) depth: usize,
 }
 
 /// A loader of nodes.
-pub(crate) trait Reader<T>: Debug + Send + Sync {
+pub(in crate::collection) trait Reader<T>: Debug + Send + Sync {
     /// Loads a node. Returns an empty leaf if its page cannot be read.
     fn read(self: Arc<Self>, place: NodeRef) -> Node<T>;
 }
 
 impl<T: Clone> Link<T> {
-    pub(crate) fn unread(place: NodeRef, reader: Arc<dyn Reader<T>>) -> Self {
+    pub(in crate::collection) fn unread(place: NodeRef, reader: Arc<dyn Reader<T>>) -> Self {
         Self::Unread(Arc::new(Unread { node: OnceLock::new(), place, reader }))
     }
 
-    pub(crate) fn get(&self) -> &Arc<Node<T>> {
+    pub(in crate::collection) fn get(&self) -> &Arc<Node<T>> {
         match self {
             Self::Read(node) => node,
             Self::Unread(unread) => {
@@ -53,7 +53,7 @@ impl<T: Clone> Link<T> {
     }
 
     /// Returns the node for modification, cloning it first if it is shared.
-    pub(crate) fn own(&mut self) -> &mut Node<T> {
+    pub(in crate::collection) fn own(&mut self) -> &mut Node<T> {
         let read = Arc::clone(self.get());
         *self = Self::Read(read);
         match self {
@@ -62,7 +62,7 @@ impl<T: Clone> Link<T> {
         }
     }
 
-    pub(crate) fn into_node(self) -> Node<T> {
+    pub(in crate::collection) fn into_node(self) -> Node<T> {
         let node = Arc::clone(self.get());
         drop(self);
         Arc::unwrap_or_clone(node)

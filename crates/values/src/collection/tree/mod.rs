@@ -9,21 +9,43 @@
 //! A page that cannot be read leaves a *hole*: a node without items. All operations tolerate holes,
 //! and the command's result is discarded.
 
-pub(crate) mod link;
+pub(super) mod link;
+pub(super) mod page_mark;
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use super::tree::link::Link;
-use super::pages::{Home, PageMark, Part};
+use link::Link;
+use page_mark::PageMark;
 
 /// The maximum number of entries per node.
 pub(super) const WIDTH: usize = 32;
 
 /// The approximate maximum size of a leaf's items. A single item may exceed it.
 pub(super) const LEAF_BYTES: usize = 8 << 10;
+
+/// The location of a collection's pages: their generation and edition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Home {
+    /// The generation, which identifies the pages within the slot.
+    pub life: u64,
+    /// The key's version when its pages were last written.
+    pub(crate) edition: u64,
+}
+
+/// An item of a tree.
+pub trait Part: Clone {
+    /// Returns the item's approximate size in a page.
+    fn bytes(&self) -> usize;
+
+    /// Returns a sort prefix that never decreases along an ordered tree. Meaningless in an
+    /// unordered tree.
+    fn rank(&self) -> u64 {
+        0
+    }
+}
 
 /// A sequence of items, indexed from 0. Keeping them sorted is up to the caller.
 #[derive(Clone, Debug)]

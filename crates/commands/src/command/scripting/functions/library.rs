@@ -11,11 +11,9 @@ use kontiki_values::codec::{Field, Reader, fields};
 use kontiki_values::collection::hash::Hash;
 use kontiki_values::{BadBytes, Reply};
 
+use crate::command::framework::system_keys::FUNCTIONS_KEY;
 use crate::command::framework::{error, typed};
 use crate::{Access, AccessMut};
-
-/// The system key that stores all libraries.
-pub(crate) static KEY: Bytes = Bytes::from_static(b"\xffdb\xfe\xfd\x10functions");
 
 /// A function library.
 #[derive(Clone, Debug, PartialEq)]
@@ -105,7 +103,7 @@ pub(super) fn complete(state: &dyn Access) -> Result<Libraries, Reply> {
 /// Returns the readable libraries, and whether that is all of them. Earlier releases let clients
 /// write anything to the key, so an unreadable value does not indicate disk corruption.
 fn load(state: &dyn Access) -> (Libraries, bool) {
-    let Some(record) = state.get(&KEY) else { return (Libraries::new(), true) };
+    let Some(record) = state.get(&FUNCTIONS_KEY) else { return (Libraries::new(), true) };
     let Ok(stored) = typed::typed::<Hash>(state, &record.value) else {
         return (Libraries::new(), false);
     };
@@ -132,9 +130,9 @@ pub(super) fn keep(state: &mut dyn AccessMut, libraries: &Libraries) -> Result<(
     }
     typed::fits(&kept)?;
     if libraries.is_empty() {
-        state.remove(&KEY);
+        state.remove(&FUNCTIONS_KEY);
     } else {
-        typed::keep(state, &KEY, &kept, None);
+        typed::keep(state, &FUNCTIONS_KEY, &kept, None);
     }
     Ok(())
 }
@@ -237,7 +235,7 @@ mod tests {
 
     #[test]
     fn the_key_is_in_the_database_of_the_system() {
-        assert_eq!(KEY, key_in(SYSTEM_DATABASE, b"functions"));
+        assert_eq!(FUNCTIONS_KEY, key_in(SYSTEM_DATABASE, b"functions"));
     }
 
     #[test]

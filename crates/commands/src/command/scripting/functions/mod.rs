@@ -16,14 +16,14 @@ use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Keys, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group};
 use crate::command::framework::error;
+use crate::command::framework::system_keys::{FUNCTIONS_KEY, LASTING};
 use crate::command::numeric::text;
-use crate::command::server::users;
 use crate::command::{Parsed, Read, Write, glob};
 use crate::{Access, AccessMut};
 
 pub(crate) use dump::codes;
 pub use library::{BAD_NAME, FLAGS, Function, Library, header, is_name};
-pub(crate) use library::{KEY, all, with_function};
+pub(crate) use library::{all, with_function};
 
 pub(crate) const COMMANDS: &[&Entry] = &[&FCALL, &FCALL_RO, &FUNCTION];
 
@@ -145,7 +145,7 @@ pub struct Home;
 
 impl Keys for Home {
     fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
-        visit(&KEY);
+        visit(&FUNCTIONS_KEY);
     }
 }
 
@@ -169,7 +169,8 @@ command! {
         /// The encoded library, or empty bytes if no library defines the function. With `None`, the
         /// library is looked up where the call executes, which is correct in an unsharded store.
         library: Option<Bytes>,
-        /// The encoded ACL user, or `None` for full permissions. See [`users::by`].
+        /// The encoded ACL user, or `None` for full permissions. See
+        /// [`users::by`](crate::command::users::by).
         user: Option<Bytes>,
     }
 }
@@ -391,7 +392,7 @@ impl WriteCommand for FunctionDelete {
 
 impl WriteCommand for FunctionFlush {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        state.remove(&KEY);
+        state.remove(&FUNCTIONS_KEY);
         Ok(Reply::Ok)
     }
 }
@@ -527,7 +528,7 @@ pub fn sent_to_each_node(command: Parsed) -> Parsed {
 /// Returns whether a command accesses the function libraries or ACL users, in which case any node
 /// accepts it.
 pub fn is_of_system(command: &Parsed) -> bool {
-    command.keys().first().is_some_and(|key| **key == KEY || **key == users::KEY)
+    command.keys().first().is_some_and(|key| LASTING.contains(key))
 }
 
 impl ReadCommand for RefusedCall {

@@ -25,6 +25,7 @@ use kontiki_values::{BadBytes, Reply};
 use crate::command::Parsed;
 use crate::command::framework::declare::{Keys, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Entry, Flag, Group};
+use crate::command::framework::system_keys::USERS_KEY;
 use crate::command::framework::{error, typed};
 use crate::command::scripting::{functions, scripts};
 use crate::{Access, AccessMut};
@@ -116,9 +117,6 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
             .doc("O(1)", "Returns this connection's username."),
     ]);
 
-/// The system key that stores all users.
-pub(crate) static KEY: Bytes = Bytes::from_static(b"\xffdb\xfe\xfd\x10users");
-
 /// A zero-sized stand-in for the users' system key, which routes a command to the group that owns
 /// that key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,7 +124,7 @@ pub struct Home;
 
 impl Keys for Home {
     fn each<'a>(&'a self, visit: &mut dyn FnMut(&'a Bytes)) {
-        visit(&KEY);
+        visit(&USERS_KEY);
     }
 }
 
@@ -228,7 +226,7 @@ impl Users {
     /// Loads the users for an update, dropping unreadable ones, and advances their version. Also
     /// returns how the update must interpret its rules.
     fn load_for_change(state: &dyn Access) -> (Self, RuleOrigin) {
-        let stored = match typed::string(state, &KEY) {
+        let stored = match typed::string(state, &USERS_KEY) {
             Ok(Some(record)) => Encoded::take(&mut Reader::new(&record.value)).ok(),
             Ok(None) | Err(_) => Some(Encoded::default()),
         };
@@ -261,7 +259,7 @@ impl Users {
         if bytes.len() > BYTES_MAX {
             return Err(error::fixed("ERR all users together may have at most 1 MiB of rules"));
         }
-        state.put(&KEY, bytes.clone(), None);
+        state.put(&USERS_KEY, bytes.clone(), None);
         Ok(Reply::Array(vec![reply, Reply::Bulk(bytes)]))
     }
 }
@@ -389,7 +387,7 @@ impl WriteCommand for DeleteUsers {
 impl ReadCommand for AllUsers {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         // Every login comes here. The client's node parses the value, and only if it has changed.
-        let stored = typed::string(state, &KEY).map_err(|_| error::fixed(UNREADABLE))?;
+        let stored = typed::string(state, &USERS_KEY).map_err(|_| error::fixed(UNREADABLE))?;
         let bytes = stored.map_or_else(|| Users::default().to_bytes(), |record| record.value);
         Ok(Reply::Array(vec![Reply::Ok, Reply::Bulk(bytes)]))
     }

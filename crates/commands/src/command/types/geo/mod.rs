@@ -1,7 +1,7 @@
 //! Geospatial commands. An index is a sorted set whose scores are geohashes of longitude and
 //! latitude.
 
-pub(in crate::command) mod places;
+pub(in crate::command) mod members;
 pub(in crate::command) mod search;
 
 use bytes::Bytes;

@@ -15,10 +15,10 @@ use crate::command::framework::args::{Args, integer, is};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::traits::short_search_max;
 use crate::command::framework::typed::{self, bulk, look_up};
 use crate::command::numeric::text;
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] = &[

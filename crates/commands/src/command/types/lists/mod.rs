@@ -6,20 +6,19 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
+use kontiki_values::collection::blob::Blob;
 
-use super::strings::length;
 use crate::budget::ELEMENT_STEPS;
 use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::{length, name};
 use crate::command::framework::traits::short_search_max;
 use crate::command::framework::typed::{bulk, collection, extend, keep, look_up};
-use crate::command::generic::keyspace::name;
 use crate::command::numeric::text;
 use crate::command::{Parsed, Read};
 use crate::{Access, AccessMut, EventClass, Meter};
-pub(crate) use kontiki_values::collection::blob::Blob;
 pub use kontiki_values::collection::list::End;
 use kontiki_values::collection::list::List;
 use kontiki_values::{Kind, Reply};

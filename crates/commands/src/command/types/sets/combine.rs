@@ -3,7 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kontiki_values::Reply;
+use kontiki_values::codec::tagged;
 use kontiki_values::collection::Collection;
+use kontiki_values::collection::set::Set;
 
 use crate::budget::ELEMENT_BYTES;
 use crate::command::Parsed;
@@ -11,14 +14,11 @@ use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::traits::short_search_max;
 use crate::command::framework::typed::{self, look_up};
 use crate::command::types::lists::at_least;
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, EventClass, Meter};
-use kontiki_values::Reply;
-use kontiki_values::codec::tagged;
-pub(crate) use kontiki_values::collection::set::Set;
 
 pub(in crate::command) const COMMANDS: &[&Entry] =
     &[&SDIFF, &SDIFFSTORE, &SINTER, &SINTERCARD, &SINTERSTORE, &SUNION, &SUNIONSTORE];

@@ -2,20 +2,20 @@
 
 use bytes::Bytes;
 use kontiki_types::LogTime;
+use kontiki_values::collection::set::Set;
+use kontiki_values::{Kind, Reply};
 
 use crate::command::Parsed;
 use crate::command::framework::args::{Args, fail};
 use crate::command::framework::declare::{Cost, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{collection, extend, fits, keep, look_up};
 use crate::command::types::element_scan::{Walk, scan_reply, walk};
 use crate::command::types::lists::at_least;
 use crate::command::types::sampling::{Draw, charged_draw, draw_count};
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, EventClass};
-pub(crate) use kontiki_values::collection::set::Set;
-use kontiki_values::{Kind, Reply};
 
 pub(in crate::command) const COMMANDS: &[&Entry] = &[
     &SADD,

@@ -10,9 +10,10 @@ use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::extend;
 use crate::command::numeric::text;
-use crate::command::types::strings::{Condition, length};
+use crate::command::types::strings::Condition;
 use crate::{AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] = &[&ZADD, &ZINCRBY];

@@ -3,16 +3,15 @@
 use bytes::Bytes;
 use kontiki_types::LogTime;
 use kontiki_values::Reply;
-use kontiki_values::collection::sorted_set::SortedSet;
 
-use super::pop::{End, ZMPop, pop_end, take};
+use super::pop::{End, ZMPop, members, pop_end, take};
 use crate::command::Parsed;
 use crate::command::framework::args::Args;
+use crate::command::framework::blocking::{Blocking, timeout};
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
-use crate::command::framework::typed::{bulk, collection};
-use crate::command::generic::keyspace::name;
-use crate::command::types::lists::blocking::{Blocking, timeout};
+use crate::command::framework::reply::name;
+use crate::command::framework::typed::bulk;
 use crate::command::types::lists::{counted_keys, pop_count};
 use crate::{Access, AccessMut};
 
@@ -81,14 +80,6 @@ impl WriteCommand for BZPop {
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
         members(state, &self.keys)
     }
-}
-
-/// Returns the total number of members in these sorted sets.
-pub(super) fn members(state: &dyn Access, keys: &[Bytes]) -> Result<u64, Reply> {
-    keys.iter().try_fold(0, |sum: u64, key| {
-        let found = collection::<SortedSet>(state, key)?;
-        Ok(sum.saturating_add(found.map_or(0, |(set, _)| set.len() as u64)))
-    })
 }
 
 const BZMPOP: Entry = Entry::new("bzmpop", -5, Group::SortedSet, "7.0.0")

@@ -4,6 +4,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kontiki_values::codec::{fields, tagged};
+use kontiki_values::collection::set::Set;
+use kontiki_values::collection::sorted_set::{Scored, SortedSet, in_order};
+use kontiki_values::{Kind, Reply};
 
 use super::answer;
 use crate::command::Parsed;
@@ -11,15 +15,11 @@ use crate::command::framework::args::{Args, integer, is};
 use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{store as store_result, typed};
 use crate::command::numeric::text;
 use crate::command::types::sets::combine::{Combination, Operand, is_short_intersection, limit};
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, EventClass};
-use kontiki_values::codec::{fields, tagged};
-pub(crate) use kontiki_values::collection::set::Set;
-use kontiki_values::collection::sorted_set::{Scored, SortedSet, in_order};
-use kontiki_values::{Kind, Reply};
 
 pub(in crate::command) const COMMANDS: &[&Entry] =
     &[&ZDIFF, &ZDIFFSTORE, &ZINTER, &ZINTERCARD, &ZINTERSTORE, &ZUNION, &ZUNIONSTORE];

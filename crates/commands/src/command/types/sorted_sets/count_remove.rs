@@ -10,8 +10,8 @@ use crate::command::Parsed;
 use crate::command::framework::args::Args;
 use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{collection, keep, look_up};
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] =

@@ -11,11 +11,11 @@ use crate::command::Parsed;
 use crate::command::framework::args::Args;
 use crate::command::framework::declare::{Cost, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{bulk, collection, keep, look_up};
 use crate::command::numeric::text;
 use crate::command::types::element_scan::{Walk, scan_reply, walk};
 use crate::command::types::sampling::{Draw, charged_draw, draw_options};
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] =

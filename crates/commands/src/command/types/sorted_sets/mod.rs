@@ -3,11 +3,11 @@
 pub(crate) mod add;
 pub(crate) mod blocking;
 pub(crate) mod combine;
+pub(crate) mod count_remove;
 pub(crate) mod members;
 pub(crate) mod pop;
 pub(crate) mod range;
 pub(crate) mod range_query;
-pub(crate) mod count_remove;
 
 use kontiki_values::Reply;
 use kontiki_values::collection::sorted_set::Scored;

@@ -6,15 +6,14 @@ use kontiki_values::Reply;
 use kontiki_values::codec::tagged;
 use kontiki_values::collection::sorted_set::{Scored, SortedSet};
 
-use super::blocking::members;
 use crate::budget::ELEMENT_BYTES;
 use crate::command::Parsed;
 use crate::command::framework::args::{Args, fail, is};
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::name;
 use crate::command::framework::typed::{bulk, collection, keep};
-use crate::command::generic::keyspace::name;
 use crate::command::types::lists::{at_least, counted_keys, pop_count};
 use crate::{Access, AccessMut, EventClass};
 
@@ -169,4 +168,12 @@ impl WriteCommand for ZMPop {
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
         members(state, &self.keys)
     }
+}
+
+/// Returns the total number of members in these sorted sets.
+pub(super) fn members(state: &dyn Access, keys: &[Bytes]) -> Result<u64, Reply> {
+    keys.iter().try_fold(0, |sum: u64, key| {
+        let found = collection::<SortedSet>(state, key)?;
+        Ok(sum.saturating_add(found.map_or(0, |(set, _)| set.len() as u64)))
+    })
 }

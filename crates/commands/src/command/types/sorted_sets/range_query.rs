@@ -15,8 +15,8 @@ use crate::command::framework::args::{Args, integer, is};
 use crate::command::framework::declare::{FEW, LARGE, ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{look_up, store};
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, EventClass};
 
 pub(in crate::command) const COMMANDS: &[&Entry] = &[

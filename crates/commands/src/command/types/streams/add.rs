@@ -1,19 +1,19 @@
 //! Stream writes: XADD, XTRIM, XDEL and XSETID.
 
 use bytes::Bytes;
+use kontiki_values::codec::{fields, tagged};
+use kontiki_values::collection::stream::{Id, Keep, Stream};
+use kontiki_values::{Kind, Reply};
 
 use super::ids::{id, new_id};
 use crate::command::framework::args::{Args, fail, integer, is};
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{collection, keep};
-use crate::command::types::strings::length;
 use crate::command::{Parsed, Read};
 use crate::{AccessMut, EventClass};
-use kontiki_values::codec::{fields, tagged};
-pub(crate) use kontiki_values::collection::stream::{Id, Keep, Stream};
-use kontiki_values::{Kind, Reply};
 
 pub(super) const XADD: Entry = Entry::new("xadd", -5, Group::Stream, "5.0.0")
     .flags(&[Flag::Write, Flag::Denyoom, Flag::Fast])

@@ -11,9 +11,8 @@ use crate::command::framework::args::{Args, integer, is};
 use crate::command::framework::declare::{ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::{length, name};
 use crate::command::framework::typed::{collection, keep, look_up};
-use crate::command::generic::keyspace::name;
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, EventClass};
 
 pub(super) const XGROUP: Entry = Entry::new("xgroup", -2, Group::Stream, "5.0.0")

@@ -11,8 +11,8 @@ use crate::command::framework::args::{Args, integer, is};
 use crate::command::framework::declare::{ReadCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::look_up;
-use crate::command::types::strings::length;
 use crate::command::{Parsed, Read};
 use crate::{Access, Meter};
 

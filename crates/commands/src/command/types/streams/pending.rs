@@ -14,9 +14,9 @@ use crate::command::framework::args::{Args, fail, integer, is};
 use crate::command::framework::declare::{ReadCommand, WriteCommand, command};
 use crate::command::framework::entry::{Category, Entry, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::length;
 use crate::command::framework::typed::{collection, keep, look_up};
 use crate::command::numeric::text;
-use crate::command::types::strings::length;
 use crate::{Access, AccessMut, Meter};
 
 pub(super) const XPENDING: Entry = Entry::new("xpending", -3, Group::Stream, "5.0.0")

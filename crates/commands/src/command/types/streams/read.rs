@@ -11,9 +11,8 @@ use crate::command::framework::args::{Args, fail, integer, is};
 use crate::command::framework::declare::{Cost, FEW, LARGE, ReadCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
 use crate::command::framework::error;
+use crate::command::framework::reply::{length, name};
 use crate::command::framework::typed::look_up;
-use crate::command::generic::keyspace::name;
-use crate::command::types::strings::length;
 use crate::command::{Blocking, Parsed, Read};
 
 pub(super) const XLEN: Entry = Entry::new("xlen", 2, Group::Stream, "5.0.0")

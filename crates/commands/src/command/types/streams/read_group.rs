@@ -11,8 +11,8 @@ use super::request::ReadArgs;
 use crate::command::Blocking;
 use crate::command::framework::declare::{WriteCommand, command};
 use crate::command::framework::entry::{Begin, Category, Entry, Find, Flag, Group, KeySpec};
+use crate::command::framework::reply::name;
 use crate::command::framework::typed::{collection, keep, look_up};
-use crate::command::generic::keyspace::name;
 use crate::{Access, AccessMut, Meter};
 
 pub(super) const XREADGROUP: Entry = Entry::new("xreadgroup", -7, Group::Stream, "5.0.0")

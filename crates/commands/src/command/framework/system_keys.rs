@@ -1,0 +1,12 @@
+//! The keys in the system database, which hold replicated state that is not client data.
+
+use bytes::Bytes;
+
+/// The key that stores all function libraries.
+pub(crate) static FUNCTIONS_KEY: Bytes = Bytes::from_static(b"\xffdb\xfe\xfd\x10functions");
+
+/// The key that stores all ACL users.
+pub(crate) static USERS_KEY: Bytes = Bytes::from_static(b"\xffdb\xfe\xfd\x10users");
+
+/// The system keys, which survive FLUSHALL.
+pub static LASTING: [&Bytes; 2] = [&FUNCTIONS_KEY, &USERS_KEY];
