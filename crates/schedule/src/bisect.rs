@@ -60,8 +60,8 @@ impl Bisect {
     /// Adds control probes. Used for a task's first search, when the failure may not depend on the
     /// input at all.
     pub(crate) fn with_control(self) -> Self {
-        let is_one = self.suspects.end - self.suspects.start == 1;
-        let control = if is_one { Control::Passed } else { Control::NoRecord };
+        let is_single = self.suspects.end - self.suspects.start == 1;
+        let control = if is_single { Control::Passed } else { Control::NoRecord };
         Self { control, ..self }
     }
 
@@ -118,7 +118,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_first_bad_record_is_found(
+        fn finds_first_bad_record(
             start in 0..1000_u64, length in 1..5000_u64, bad in proptest::collection::btree_set(0..6000_u64, 0..4),
         ) {
             let suspects = start..start + length;
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn code_that_always_fails_is_found_out_by_three_probes() {
+    fn control_probes_detect_unconditional_failure() {
         let search = |fails: &dyn Fn(&Range<u64>) -> bool| {
             let mut bisect = Bisect::new(0..1_000_000).expect("suspects").with_control();
             for probes in 1.. {
@@ -151,14 +151,14 @@ mod tests {
     }
 
     #[test]
-    fn one_suspect_is_tried_alone() {
+    fn single_suspect_is_probed_alone() {
         assert_eq!(search(7..8, |_| true), (Step::Bad(7), 1));
         assert_eq!(search(7..8, |_| false), (Step::Innocent, 1));
         assert_eq!(Bisect::new(7..7), None);
     }
 
     #[test]
-    fn the_last_suspect_is_not_believed_bad_without_a_try() {
+    fn last_suspect_is_probed_before_blame() {
         let mut bisect = Bisect::new(0..2).expect("two");
         assert_eq!(bisect.probed(false), Step::Again);
         assert_eq!(bisect.next(), 1..2);

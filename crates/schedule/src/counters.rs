@@ -25,11 +25,11 @@ impl Counters {
             *sum = sum.saturating_add(amount);
             return true;
         }
-        let room = self.0.len() < COUNTERS_MAX;
-        if room {
+        let has_room = self.0.len() < COUNTERS_MAX;
+        if has_room {
             self.0.insert(key, amount);
         }
-        room
+        has_room
     }
 
     /// Adds all counters of `other`.
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_stop_at_the_ends() {
+    fn sums_saturate() {
         let mut counters = Counters::new();
         assert!(counters.add("g", "n", i64::MAX));
         assert!(counters.add("g", "n", 1));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_bounded_in_number_and_length() {
+    fn bounds_name_count_and_length() {
         let mut counters = Counters::new();
         for number in 0..COUNTERS_MAX {
             assert!(counters.add("g", &number.to_string(), 1));

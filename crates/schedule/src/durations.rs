@@ -41,10 +41,10 @@ impl Durations {
     pub(crate) fn median(&self) -> Option<Duration> {
         let half = self.count.div_ceil(2);
         let mut seen = 0;
-        for (at, bucket) in self.buckets.iter().enumerate() {
+        for (index, bucket) in self.buckets.iter().enumerate() {
             seen += u64::from(*bucket);
             if seen >= half && seen > 0 {
-                return Some(end_of(at).min(self.longest));
+                return Some(end_of(index).min(self.longest));
             }
         }
         None
@@ -77,16 +77,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_is_off_by_a_ninth_at_most() {
+    fn median_error_is_bounded() {
         assert_eq!(Durations::default().median(), None);
         for exact in [3_u64, 9, 64, 100, 1000, 12_345, 3_600_000, 100_000_000] {
             let mut durations = Durations::default();
             for part in [1, 2, 3, 4, 5, 6, 7] {
                 durations.add(Duration::from_millis(exact * part / 4));
             }
-            let found = durations.median().map_or(0, |median| median.as_millis() as u64);
-            let error = found.abs_diff(exact);
-            assert!(error <= exact / 8 + 1, "{found} for {exact}");
+            let estimate = durations.median().map_or(0, |median| median.as_millis() as u64);
+            let error = estimate.abs_diff(exact);
+            assert!(error <= exact / 8 + 1, "{estimate} for {exact}");
         }
     }
 }

@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_id_is_read_as_it_is_written() {
+    fn job_id_round_trips() {
         for number in [0, 1, 0x1_0000_0002, u64::MAX] {
             assert_eq!(JobId(number).to_string().parse(), Ok(JobId(number)));
         }

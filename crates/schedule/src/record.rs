@@ -204,9 +204,9 @@ impl Encoder {
     fn outcome(&mut self, outcome: &Outcome) {
         match outcome {
             Outcome::Done => self.number(0),
-            Outcome::Failed(why) => {
+            Outcome::Failed(message) => {
                 self.number(1);
-                self.bytes(why.as_bytes());
+                self.bytes(message.as_bytes());
             }
             Outcome::Cancelled => self.number(2),
         }
@@ -368,7 +368,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_is_read_as_it_was_written(record in record()) {
+        fn record_round_trips(record in record()) {
             let bytes = record.encode();
             prop_assert_eq!(Record::decode(&bytes), Ok(record));
             for end in 0..bytes.len() {
@@ -378,7 +378,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_a_record_or_refused(mut bytes in vec(any::<u8>(), 0..60), kind in 0..9_u8) {
+        fn arbitrary_bytes_decode_or_fail(mut bytes in vec(any::<u8>(), 0..60), kind in 0..9_u8) {
             if let Some(first) = bytes.first_mut() {
                 *first = kind;
             }
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_kind_is_named() {
+    fn rejects_unknown_kind() {
         assert_eq!(Record::decode(&[200, 1]), Err(BadRecord::UnknownKind(200)));
         assert_eq!(Record::decode(&[]), Err(BadRecord::Malformed));
     }

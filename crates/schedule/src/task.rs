@@ -170,9 +170,9 @@ impl Tasks {
     pub(crate) fn check(&self) -> Result<(), String> {
         let mut done = 0;
         for (number, task) in self.iter() {
-            let waits = self.waiting.contains(&number);
-            if waits != (!task.is_done() && task.running.is_empty()) {
-                return Err(format!("task {number}: waiting {waits}, {task:?}"));
+            let is_waiting = self.waiting.contains(&number);
+            if is_waiting != (!task.is_done() && task.running.is_empty()) {
+                return Err(format!("task {number}: waiting {is_waiting}, {task:?}"));
             }
             if task.is_done() && !task.running.is_empty() {
                 return Err(format!("task {number} is done and runs: {task:?}"));
@@ -197,12 +197,12 @@ pub(crate) fn backups_allowed(tasks: u32, permille: u32) -> u64 {
 pub(crate) fn straggler_age(
     durations: &Durations,
     percent: u32,
-    least: Duration,
+    min_age: Duration,
 ) -> Option<Duration> {
     if percent == 0 {
         return None;
     }
     let median = durations.median()?;
     let hundredth = median.as_micros() as u64 / 100;
-    Some(Duration::from_micros(hundredth.saturating_mul(u64::from(percent))).max(least))
+    Some(Duration::from_micros(hundredth.saturating_mul(u64::from(percent))).max(min_age))
 }

@@ -26,8 +26,8 @@ impl Scheduler {
                 self.pulling.push_back(worker);
                 continue;
             }
-            if let Some(known) = self.workers.get_mut(&worker) {
-                known.pull = None;
+            if let Some(state) = self.workers.get_mut(&worker) {
+                state.pull = None;
             }
             self.durability.hold(Output::Assign { worker, pull: pull.sequence, assignments });
         }
@@ -61,17 +61,17 @@ impl Scheduler {
     /// Returns the assignments from an earlier pull that the worker has not confirmed, because the
     /// reply was lost. They are resent even if the worker has no free slot.
     fn unconfirmed_assignments(&mut self, worker: WorkerId, pull: Pull) -> Vec<Assignment> {
-        let Some(known) = self.workers.get(&worker) else { return Vec::new() };
-        let mut again = Vec::new();
-        for id in &known.running {
+        let Some(state) = self.workers.get(&worker) else { return Vec::new() };
+        let mut resend = Vec::new();
+        for id in &state.running {
             let Some(attempt) = self.attempts.get_mut(id) else { continue };
             if attempt.unconfirmed.is_some_and(|earlier| earlier < pull.sequence) {
                 attempt.unconfirmed = Some(pull.sequence);
-                again.push((attempt.of, attempt.is_probe));
+                resend.push((attempt.of, attempt.is_probe));
             }
         }
         let mut assignments = Vec::new();
-        for (attempt, was_probe) in again {
+        for (attempt, was_probe) in resend {
             match self.assignment(attempt) {
                 Some(assignment) if was_probe == (assignment.work != Work::Run) => {
                     assignments.push(assignment);
@@ -131,19 +131,23 @@ impl Scheduler {
         if !tasks.waiting().is_empty() || tasks.counts.backups >= allowed {
             return None;
         }
-        let (percent, least) = (self.config.backup_percent, self.config.backup_age_min);
-        let late = straggler_age(&tasks.durations, percent, least)?;
+        let (percent, min_age) = (self.config.backup_percent, self.config.backup_age_min);
+        let threshold = straggler_age(&tasks.durations, percent, min_age)?;
         let mut worst = None;
         for attempt in self.attempts.values() {
             let age = now.since(attempt.begun);
-            let ours = attempt.of.job == job.id && attempt.of.task.phase == phase;
-            if !ours || attempt.is_probe || attempt.ready || attempt.worker == worker || age < late
+            let is_candidate = attempt.of.job == job.id && attempt.of.task.phase == phase;
+            if !is_candidate
+                || attempt.is_probe
+                || attempt.ready
+                || attempt.worker == worker
+                || age < threshold
             {
                 continue;
             }
-            let alone =
+            let has_no_backup =
                 tasks.get(attempt.of.task.number).is_some_and(|task| task.running.len() == 1);
-            if alone && worst.is_none_or(|(oldest, _)| age > oldest) {
+            if has_no_backup && worst.is_none_or(|(oldest, _)| age > oldest) {
                 worst = Some((age, attempt.of.task));
             }
         }
@@ -163,12 +167,12 @@ impl Scheduler {
         Some(Assignment { attempt, work, skip, outputs })
     }
 
-    fn count_start(&mut self, of: AttemptRef) {
-        let Some(attempt) = self.attempts.get(&of.attempt) else { return };
+    fn count_start(&mut self, id: AttemptRef) {
+        let Some(attempt) = self.attempts.get(&id.attempt) else { return };
         let (is_probe, is_backup) = (attempt.is_probe, attempt.is_backup);
-        let Some(job) = self.jobs.get_mut(&of.job) else { return };
-        let rerun = job.task(of.task).is_some_and(|task| task.counted);
-        let counts = &mut job.tasks_mut(of.task.phase).counts;
+        let Some(job) = self.jobs.get_mut(&id.job) else { return };
+        let rerun = job.task(id.task).is_some_and(|task| task.counted);
+        let counts = &mut job.tasks_mut(id.task.phase).counts;
         counts.started += 1;
         counts.probes += u64::from(is_probe);
         counts.backups += u64::from(is_backup);
@@ -190,8 +194,8 @@ impl Scheduler {
     }
 
     /// Returns the record range of the task's current probe, if it is being bisected.
-    pub(crate) fn probed_records(&self, of: AttemptRef) -> Option<Range<u64>> {
-        let tasks = self.jobs.get(&of.job)?.tasks(of.task.phase);
-        tasks.searches.get(&of.task.number).map(|search| search.next())
+    pub(crate) fn probed_records(&self, id: AttemptRef) -> Option<Range<u64>> {
+        let tasks = self.jobs.get(&id.job)?.tasks(id.task.phase);
+        tasks.searches.get(&id.task.number).map(|search| search.next())
     }
 }

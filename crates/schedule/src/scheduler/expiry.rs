@@ -17,9 +17,9 @@ impl Scheduler {
         }
         // If the coordinator itself was paused, it could not receive heartbeats, so do not count
         // that time against the workers.
-        let late = now.since(self.next_tick);
-        if late >= self.config.lease / 2 {
-            self.extend_leases(late);
+        let delay = now.since(self.next_tick);
+        if delay >= self.config.lease / 2 {
+            self.extend_leases(delay);
         }
         self.next_tick = now + self.config.tick;
         self.expire_workers(now);
@@ -53,41 +53,41 @@ impl Scheduler {
     fn expire_workers(&mut self, now: Instant) {
         let early = self.config.lease * 4 / 5;
         let until = if injected(InjectedBug::WorkerLeaseIgnored) { now + early } else { now };
-        let gone: Vec<WorkerId> = self
+        let expired: Vec<WorkerId> = self
             .workers
             .iter()
             .filter(|(_, worker)| worker.lease_until <= until)
             .map(|(id, _)| *id)
             .collect();
-        for worker in gone {
+        for worker in expired {
             self.remove_worker(worker, now);
         }
     }
 
     fn expire_absent(&mut self, now: Instant) {
-        let gone: Vec<WorkerId> =
+        let expired: Vec<WorkerId> =
             self.absent.iter().filter(|(_, until)| **until <= now).map(|(id, _)| *id).collect();
-        for worker in gone {
+        for worker in expired {
             self.absent.remove(&worker);
             self.lose_outputs(worker, &BTreeSet::new());
         }
     }
 
     fn expire_attempts(&mut self, now: Instant) {
-        let mut gone = Vec::new();
+        let mut expired = Vec::new();
         for (id, attempt) in &self.attempts {
             let stalled = self.config.stall.is_some_and(|stall| now.since(attempt.moved) >= stall);
             if attempt.lease_until <= now {
-                gone.push((*id, false));
+                expired.push((*id, false));
             } else if stalled && !attempt.ready {
-                gone.push((*id, true));
+                expired.push((*id, true));
             }
         }
-        for (id, stalled) in gone {
+        for (id, stalled) in expired {
             if stalled {
                 self.stalled(id, now);
             } else {
-                self.lost(id, "its worker does not name it any more", now);
+                self.lost(id, "its worker stopped reporting it", now);
             }
         }
     }
@@ -95,20 +95,20 @@ impl Scheduler {
     /// Fails and cancels an attempt that is alive but makes no progress.
     fn stalled(&mut self, id: AttemptId, now: Instant) {
         let Some(attempt) = self.attempts.get(&id) else { return };
-        let (worker, of) = (attempt.worker, attempt.of);
+        let (worker, attempt_ref) = (attempt.worker, attempt.of);
         let (error, cause) =
             ("it made no progress for too long".to_owned(), Cause::User { suspects: None });
-        self.failed(worker, of, Failure { error, cause }, now);
-        self.durability.hold(Output::Cancel { worker, attempt: of });
+        self.failed(worker, attempt_ref, Failure { error, cause }, now);
+        self.durability.hold(Output::Cancel { worker, attempt: attempt_ref });
     }
 
     fn expire_old_grants(&mut self, now: Instant) {
-        let mut free = Vec::new();
+        let mut released = Vec::new();
         for job in self.live.iter().filter_map(|id| self.jobs.get(id)) {
-            let over = job.old_grants.iter().filter(|(_, (_, until))| *until <= now);
-            free.extend(over.map(|(task, _)| (job.id, *task)));
+            let expired = job.old_grants.iter().filter(|(_, (_, until))| *until <= now);
+            released.extend(expired.map(|(task, _)| (job.id, *task)));
         }
-        for (id, task) in free {
+        for (id, task) in released {
             if let Some(job) = self.jobs.get_mut(&id) {
                 job.old_grants.remove(&task);
                 if let Some(task) = job.task_mut(task) {
@@ -120,20 +120,20 @@ impl Scheduler {
     }
 
     /// Ends an attempt whose lease expired or whose worker was lost.
-    fn lost(&mut self, id: AttemptId, why: &str, now: Instant) {
+    fn lost(&mut self, id: AttemptId, reason: &str, now: Instant) {
         let Some(attempt) = self.attempts.get(&id) else { return };
-        let (of, worker) = (attempt.of, attempt.worker);
-        if let Some(job) = self.jobs.get_mut(&of.job) {
-            job.tasks_mut(of.task.phase).counts.lost += 1;
+        let (attempt_ref, worker) = (attempt.of, attempt.worker);
+        if let Some(job) = self.jobs.get_mut(&attempt_ref.job) {
+            job.tasks_mut(attempt_ref.task.phase).counts.lost += 1;
             job.record_error(TaskError {
-                task: of.task,
+                task: attempt_ref.task,
                 attempt: id,
                 worker,
-                error: why.to_owned(),
+                error: reason.to_owned(),
             });
         }
         self.end_attempt(id);
-        self.count_loss(of.job, of.task, why, now);
+        self.count_loss(attempt_ref.job, attempt_ref.task, reason, now);
     }
 
     /// Removes a dead worker. Its attempts will run elsewhere, and its outputs are lost.
@@ -154,15 +154,16 @@ impl Scheduler {
         self.changed = true;
     }
 
-    /// Marks the worker's map outputs as lost, except those of the attempts in `kept`.
-    pub(crate) fn lose_outputs(&mut self, worker: WorkerId, kept: &BTreeSet<AttemptId>) {
+    /// Marks the worker's map outputs as lost, except those of the attempts in `retained`.
+    pub(crate) fn lose_outputs(&mut self, worker: WorkerId, retained: &BTreeSet<AttemptId>) {
         for job in self.jobs.values_mut() {
             if !job.is_live() || job.commits(Phase::Map) {
                 continue;
             }
             let is_lost = |accepted: Option<(AttemptId, WorkerId)>| {
-                accepted
-                    .is_some_and(|(attempt, holder)| holder == worker && !kept.contains(&attempt))
+                accepted.is_some_and(|(attempt, holder)| {
+                    holder == worker && !retained.contains(&attempt)
+                })
             };
             let lost: Vec<u32> = job
                 .maps

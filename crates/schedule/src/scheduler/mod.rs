@@ -169,8 +169,8 @@ impl Scheduler {
 
     /// Acknowledges that a batch is durable.
     pub fn persisted(&mut self, receipt: Receipt) {
-        let ours = receipt.owner == self.durability.owner;
-        if ours && receipt.sequence == self.durability.done + 1 {
+        let is_ours = receipt.owner == self.durability.owner;
+        if is_ours && receipt.sequence == self.durability.done + 1 {
             self.durability.done = receipt.sequence;
         }
     }
@@ -193,8 +193,9 @@ impl Scheduler {
         if spec.failures_max == 0 {
             return Err(SubmitError::NoAttempts);
         }
-        let known = self.jobs.values().find(|job| spec.token != 0 && job.spec.token == spec.token);
-        if let Some(job) = known.map(|job| job.id) {
+        let existing =
+            self.jobs.values().find(|job| spec.token != 0 && job.spec.token == spec.token);
+        if let Some(job) = existing.map(|job| job.id) {
             self.durability.hold(Output::Submitted { job });
             return Ok(job);
         }
@@ -264,25 +265,29 @@ impl Scheduler {
     /// # Errors
     /// Fails if a later epoch of the worker is registered. The message is then stale and needs no
     /// reply.
-    pub fn register(&mut self, hello: Registration, now: Instant) -> Result<Heard, UnknownWorker> {
-        let Registration { sign, address, slots, held } = hello;
-        let (id, lease_until) = (sign.worker, now + self.config.lease);
+    pub fn register(
+        &mut self,
+        registration: Registration,
+        now: Instant,
+    ) -> Result<Heard, UnknownWorker> {
+        let Registration { sign: heartbeat, address, slots, held } = registration;
+        let (id, lease_until) = (heartbeat.worker, now + self.config.lease);
         let slots = slots.clamp(1, SLOTS_MAX);
-        let has_moved = self.workers.get(&id).is_none_or(|known| known.address != address);
+        let has_moved = self.workers.get(&id).is_none_or(|existing| existing.address != address);
         match self.workers.get_mut(&id) {
-            Some(known) if sign.life < known.life => return Err(UnknownWorker),
-            Some(known) if sign.life == known.life => {
-                if sign.sequence <= known.sequence {
+            Some(existing) if heartbeat.life < existing.life => return Err(UnknownWorker),
+            Some(existing) if heartbeat.life == existing.life => {
+                if heartbeat.sequence <= existing.sequence {
                     return Ok(Heard::default());
                 }
-                (known.address, known.slots) = (address, slots);
+                (existing.address, existing.slots) = (address, slots);
             }
-            known => {
-                if known.is_some() {
+            existing => {
+                if existing.is_some() {
                     self.forget_worker(id, now);
                 }
                 let worker = Worker {
-                    life: sign.life,
+                    life: heartbeat.life,
                     address,
                     slots,
                     sequence: 0,
@@ -300,21 +305,21 @@ impl Scheduler {
         self.absent.remove(&id);
         // Keep the outputs of running attempts too: an output is listed as running until its
         // verdict arrives.
-        let running = sign.running.iter().map(|running| running.attempt.attempt);
-        let kept: BTreeSet<_> =
+        let running = heartbeat.running.iter().map(|running| running.attempt.attempt);
+        let retained: BTreeSet<_> =
             held.iter().map(|held| held.attempt.attempt).chain(running).collect();
-        self.lose_outputs(id, &kept);
+        self.lose_outputs(id, &retained);
         if has_moved {
             self.republish_outputs(id);
         }
-        let mut heard = self.apply_heartbeat(&sign, now)?;
+        let mut reply = self.apply_heartbeat(&heartbeat, now)?;
         for held in held {
             if !self.holds(id, held.attempt, &held.counters, now) {
-                heard.cancel.push(held.attempt);
+                reply.cancel.push(held.attempt);
             }
         }
         self.changed = true;
-        Ok(heard)
+        Ok(reply)
     }
 
     /// Appends the worker's outputs to the output lists again, so that reducers learn its new
@@ -322,9 +327,10 @@ impl Scheduler {
     fn republish_outputs(&mut self, worker: WorkerId) {
         let batch = self.durability.latest();
         for job in self.jobs.values_mut().filter(|job| job.is_live()) {
-            let ours =
+            let is_ours =
                 |task: &crate::Task| task.accepted.is_some_and(|(_, holder)| holder == worker);
-            let maps = job.maps.iter().filter(|(_, task)| ours(task)).map(|(map, _)| (map, batch));
+            let maps =
+                job.maps.iter().filter(|(_, task)| is_ours(task)).map(|(map, _)| (map, batch));
             let maps: Vec<_> = maps.collect();
             if !job.commits(Phase::Map) {
                 job.outputs.extend(maps);
@@ -334,8 +340,8 @@ impl Scheduler {
 
     /// Removes a worker that has left or is known to be dead. All its attempts and outputs are
     /// lost.
-    pub fn leave(&mut self, worker: WorkerId, life: WorkerEpoch, now: Instant) {
-        if self.workers.get(&worker).is_some_and(|known| known.life == life) {
+    pub fn leave(&mut self, worker: WorkerId, epoch: WorkerEpoch, now: Instant) {
+        if self.workers.get(&worker).is_some_and(|state| state.life == epoch) {
             self.remove_worker(worker, now);
         }
     }
@@ -344,8 +350,8 @@ impl Scheduler {
     ///
     /// # Errors
     /// Fails if the worker must register first.
-    pub fn heartbeat(&mut self, sign: &Sign, now: Instant) -> Result<Heard, UnknownWorker> {
-        self.apply_heartbeat(sign, now)
+    pub fn heartbeat(&mut self, heartbeat: &Sign, now: Instant) -> Result<Heard, UnknownWorker> {
+        self.apply_heartbeat(heartbeat, now)
     }
 
     /// Handles a pull from a worker with `free` slots. It stays pending until an
@@ -354,61 +360,66 @@ impl Scheduler {
     ///
     /// # Errors
     /// Fails if the worker must register first.
-    pub fn pull(&mut self, sign: &Sign, free: u32, now: Instant) -> Result<Heard, UnknownWorker> {
-        let heard = self.apply_heartbeat(sign, now)?;
+    pub fn pull(
+        &mut self,
+        heartbeat: &Sign,
+        free: u32,
+        now: Instant,
+    ) -> Result<Heard, UnknownWorker> {
+        let reply = self.apply_heartbeat(heartbeat, now)?;
         // Compare with the last pull only, so that a pull overtaken by a heartbeat is still
         // answered.
-        if let Some(worker) = self.workers.get_mut(&sign.worker)
-            && sign.sequence > worker.pulled
+        if let Some(worker) = self.workers.get_mut(&heartbeat.worker)
+            && heartbeat.sequence > worker.pulled
         {
-            worker.pulled = sign.sequence;
+            worker.pulled = heartbeat.sequence;
             let free = free.min(worker.slots);
-            worker.pull = Some(Pull { sequence: sign.sequence, free });
-            self.pulling.retain(|waiting| *waiting != sign.worker);
-            self.pulling.push_back(sign.worker);
+            worker.pull = Some(Pull { sequence: heartbeat.sequence, free });
+            self.pulling.retain(|waiting| *waiting != heartbeat.worker);
+            self.pulling.push_back(heartbeat.worker);
             self.changed = true;
         }
-        Ok(heard)
+        Ok(reply)
     }
 
     /// Withdraws a pending pull whose caller is gone.
     pub fn withdraw(&mut self, worker: WorkerId, pull: u64) {
-        let Some(known) = self.workers.get_mut(&worker) else { return };
-        if known.pull.is_some_and(|waiting| waiting.sequence == pull) {
-            known.pull = None;
+        let Some(state) = self.workers.get_mut(&worker) else { return };
+        if state.pull.is_some_and(|waiting| waiting.sequence == pull) {
+            state.pull = None;
             self.pulling.retain(|waiting| *waiting != worker);
         }
     }
 
     /// Renews the leases of a worker and its attempts, and returns the attempts that it should
     /// cancel.
-    fn apply_heartbeat(&mut self, sign: &Sign, now: Instant) -> Result<Heard, UnknownWorker> {
+    fn apply_heartbeat(&mut self, heartbeat: &Sign, now: Instant) -> Result<Heard, UnknownWorker> {
         let lease_until = now + self.config.lease;
-        let worker = self.workers.get_mut(&sign.worker).ok_or(UnknownWorker)?;
-        if worker.life != sign.life {
+        let worker = self.workers.get_mut(&heartbeat.worker).ok_or(UnknownWorker)?;
+        if worker.life != heartbeat.life {
             return Err(UnknownWorker);
         }
-        let mut heard = Heard::default();
-        if sign.sequence <= worker.sequence {
+        let mut reply = Heard::default();
+        if heartbeat.sequence <= worker.sequence {
             // The message is delayed or duplicated, and a newer one was already applied.
-            return Ok(heard);
+            return Ok(reply);
         }
-        worker.sequence = sign.sequence;
+        worker.sequence = heartbeat.sequence;
         worker.lease_until = lease_until;
-        for running in &sign.running {
-            if !self.renew_attempt(sign.worker, running, now) {
-                heard.cancel.push(running.attempt);
+        for running in &heartbeat.running {
+            if !self.renew_attempt(heartbeat.worker, running, now) {
+                reply.cancel.push(running.attempt);
             }
         }
-        Ok(heard)
+        Ok(reply)
     }
 
     /// Renews a running attempt's lease and records its progress. Returns whether it is still
     /// needed.
     fn renew_attempt(&mut self, worker: WorkerId, running: &Running, now: Instant) -> bool {
         let lease_until = now + self.config.lease;
-        let known = self.attempts.get_mut(&running.attempt.attempt);
-        let Some(attempt) = known else { return self.adopt(worker, running, now) };
+        let existing = self.attempts.get_mut(&running.attempt.attempt);
+        let Some(attempt) = existing else { return self.adopt(worker, running, now) };
         if attempt.of != running.attempt || attempt.worker != worker {
             return false;
         }
@@ -425,29 +436,31 @@ impl Scheduler {
     /// Adopts an attempt that the scheduler does not know, because the coordinator restarted or the
     /// attempt's lease expired. Returns whether it is still needed.
     fn adopt(&mut self, worker: WorkerId, running: &Running, now: Instant) -> bool {
-        let of = running.attempt;
-        let Some(job) = self.jobs.get(&of.job).filter(|job| job.is_live()) else { return false };
-        let Some(task) = job.task(of.task) else { return false };
+        let attempt_ref = running.attempt;
+        let Some(job) = self.jobs.get(&attempt_ref.job).filter(|job| job.is_live()) else {
+            return false;
+        };
+        let Some(task) = job.task(attempt_ref.task) else { return false };
         if let Some((accepted, _)) = task.accepted {
             // If this is the accepted attempt, its verdict may still be in flight.
-            return accepted == of.attempt;
+            return accepted == attempt_ref.attempt;
         }
-        if running.is_probe || job.given_up.contains(&of.attempt) {
+        if running.is_probe || job.given_up.contains(&attempt_ref.attempt) {
             return false;
         }
-        self.begin(of, worker, now, None, false);
-        if let Some(attempt) = self.attempts.get_mut(&of.attempt) {
+        self.begin(attempt_ref, worker, now, None, false);
+        if let Some(attempt) = self.attempts.get_mut(&attempt_ref.attempt) {
             attempt.unconfirmed = None;
             (attempt.progress, attempt.permille) = (running.progress, running.permille.min(1000));
             attempt.set_status(&running.status);
         }
-        if let Some(job) = self.jobs.get_mut(&of.job) {
-            let ours = |(granted, _): &(AttemptId, Instant)| *granted == of.attempt;
-            if job.old_grants.get(&of.task).is_some_and(ours) {
-                job.old_grants.remove(&of.task);
+        if let Some(job) = self.jobs.get_mut(&attempt_ref.job) {
+            let is_ours = |(granted, _): &(AttemptId, Instant)| *granted == attempt_ref.attempt;
+            if job.old_grants.get(&attempt_ref.task).is_some_and(is_ours) {
+                job.old_grants.remove(&attempt_ref.task);
                 // The attempt may be about to commit, so it keeps its grant until it is lost.
-                if let Some(task) = job.task_mut(of.task) {
-                    task.granted = Some(of.attempt);
+                if let Some(task) = job.task_mut(attempt_ref.task) {
+                    task.granted = Some(attempt_ref.attempt);
                 }
             }
         }
@@ -457,19 +470,19 @@ impl Scheduler {
     /// Adds a running attempt to the scheduler's state.
     pub(crate) fn begin(
         &mut self,
-        of: AttemptRef,
+        attempt_ref: AttemptRef,
         worker: WorkerId,
         now: Instant,
         pull: Option<u64>,
         is_probe: bool,
     ) {
-        let Some(job) = self.jobs.get_mut(&of.job) else { return };
-        let Some(known) = self.workers.get_mut(&worker) else { return };
-        let is_backup = job.task(of.task).is_some_and(|task| !task.running.is_empty());
-        job.tasks_mut(of.task.phase).begin(of.task.number, of.attempt);
-        known.running.insert(of.attempt);
+        let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return };
+        let Some(state) = self.workers.get_mut(&worker) else { return };
+        let is_backup = job.task(attempt_ref.task).is_some_and(|task| !task.running.is_empty());
+        job.tasks_mut(attempt_ref.task.phase).begin(attempt_ref.task.number, attempt_ref.attempt);
+        state.running.insert(attempt_ref.attempt);
         let attempt = Attempt {
-            of,
+            of: attempt_ref,
             worker,
             begun: now,
             lease_until: now + self.config.lease,
@@ -482,7 +495,7 @@ impl Scheduler {
             is_backup,
             ready: false,
         };
-        self.attempts.insert(of.attempt, attempt);
+        self.attempts.insert(attempt_ref.attempt, attempt);
     }
 
     pub(crate) fn next_attempt(&mut self) -> AttemptId {
@@ -501,17 +514,17 @@ impl Scheduler {
     pub fn check(&self) -> Result<(), String> {
         for job in self.live.iter().filter_map(|job| self.jobs.get(job)) {
             for phase in [Phase::Map, Phase::Reduce] {
-                job.tasks(phase).check().map_err(|wrong| format!("{phase:?} {wrong}"))?;
+                job.tasks(phase).check().map_err(|violation| format!("{phase:?} {violation}"))?;
                 for (number, task) in job.tasks(phase).iter() {
-                    let of = TaskId { phase, number };
-                    let known = task.running.iter().all(|running| {
+                    let task_id = TaskId { phase, number };
+                    let all_known = task.running.iter().all(|running| {
                         let attempt = self.attempts.get(running);
                         attempt.is_some_and(|attempt| {
-                            (attempt.of.job, attempt.of.task) == (job.id, of)
+                            (attempt.of.job, attempt.of.task) == (job.id, task_id)
                         })
                     });
-                    if !known {
-                        return Err(format!("{of}: not all of {:?} are known", task.running));
+                    if !all_known {
+                        return Err(format!("{task_id}: not all of {:?} are known", task.running));
                     }
                 }
             }

@@ -53,13 +53,13 @@ impl Scheduler {
         now: Instant,
     ) -> Result<Self, RecoverError> {
         let mut scheduler = Self::empty(config, seed, now);
-        let mut any = false;
+        let mut has_history = false;
         for record in records {
             scheduler.replay(record, now)?;
-            any = true;
+            has_history = true;
         }
         scheduler.start();
-        if any {
+        if has_history {
             scheduler.await_workers(now);
         }
         scheduler.changed = true;
@@ -92,16 +92,16 @@ impl Scheduler {
             }
             Record::Ended { job, outcome } => {
                 self.live.remove(&job);
-                let known = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
-                known.end(outcome, now);
+                let state = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
+                state.end(outcome, now);
                 self.forget_old_jobs();
             }
             Record::Counted { job, counters, lost } => {
-                let known = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
-                known.counters.merge(&counters);
+                let state = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
+                state.counters.merge(&counters);
                 for task in lost {
-                    known.task(task).ok_or(RecoverError::UnknownTask(job, task))?;
-                    known.count(task, &Counters::new());
+                    state.task(task).ok_or(RecoverError::UnknownTask(job, task))?;
+                    state.count(task, &Counters::new());
                 }
             }
         }
@@ -110,9 +110,9 @@ impl Scheduler {
 
     fn of(&mut self, attempt: AttemptRef) -> Result<&mut Job, RecoverError> {
         let AttemptRef { job, task, .. } = attempt;
-        let known = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
-        known.task(task).ok_or(RecoverError::UnknownTask(job, task))?;
-        Ok(known)
+        let state = self.jobs.get_mut(&job).ok_or(RecoverError::UnknownJob(job))?;
+        state.task(task).ok_or(RecoverError::UnknownTask(job, task))?;
+        Ok(state)
     }
 
     fn replay_done(
@@ -180,16 +180,23 @@ fn checkpoint(job: &Job, records: &mut Vec<Record>) {
     records.push(Record::Counted { job: id, counters: job.counters.clone(), lost });
     for phase in [Phase::Map, Phase::Reduce] {
         for (number, task) in job.tasks(phase).iter() {
-            let of = |attempt| AttemptRef { job: id, task: TaskId { phase, number }, attempt };
+            let attempt_ref =
+                |attempt| AttemptRef { job: id, task: TaskId { phase, number }, attempt };
             let counters = Counters::new();
             match (task.accepted, task.granted) {
                 (Some((attempt, _)), _) if job.commits(phase) => {
-                    records.push(Record::Committed { attempt: of(attempt), counters });
+                    records.push(Record::Committed { attempt: attempt_ref(attempt), counters });
                 }
                 (Some((attempt, worker)), _) => {
-                    records.push(Record::Accepted { attempt: of(attempt), worker, counters });
+                    records.push(Record::Accepted {
+                        attempt: attempt_ref(attempt),
+                        worker,
+                        counters,
+                    });
                 }
-                (None, Some(attempt)) => records.push(Record::Granted { attempt: of(attempt) }),
+                (None, Some(attempt)) => {
+                    records.push(Record::Granted { attempt: attempt_ref(attempt) })
+                }
                 (None, None) => {}
             }
         }

@@ -18,62 +18,68 @@ impl Scheduler {
     pub fn report(
         &mut self,
         worker: WorkerId,
-        life: WorkerEpoch,
-        of: AttemptRef,
+        epoch: WorkerEpoch,
+        attempt_ref: AttemptRef,
         report: Report,
         now: Instant,
     ) {
-        if self.workers.get(&worker).is_none_or(|known| known.life != life) {
-            return self.verdict(worker, of, Verdict::Unknown);
+        if self.workers.get(&worker).is_none_or(|worker_state| worker_state.life != epoch) {
+            return self.verdict(worker, attempt_ref, Verdict::Unknown);
         }
-        let job = self.jobs.get(&of.job).filter(|job| job.is_live());
-        let Some(task) = job.and_then(|job| job.task(of.task)) else {
-            return self.verdict(worker, of, Verdict::Superseded);
+        let job = self.jobs.get(&attempt_ref.job).filter(|job| job.is_live());
+        let Some(task) = job.and_then(|job| job.task(attempt_ref.task)) else {
+            return self.verdict(worker, attempt_ref, Verdict::Superseded);
         };
-        let commits = job.is_some_and(|job| job.commits(of.task.phase));
+        let commits = job.is_some_and(|job| job.commits(attempt_ref.task.phase));
         let accepted = task.accepted.map(|(accepted, _)| accepted);
         let verdict = match (report, accepted) {
             (Report::Failed(failure), _) => {
-                self.failed(worker, of, failure, now);
+                self.failed(worker, attempt_ref, failure, now);
                 Some(Verdict::Accepted)
             }
             (Report::ProbePassed, _) => {
-                self.probe_passed(of, now);
+                self.probe_passed(attempt_ref, now);
                 Some(Verdict::Accepted)
             }
             // The task is already done. Repeat the verdict for the accepted attempt, whose reply
             // may have been lost, and supersede all others.
-            (Report::Ready, Some(first)) if first == of.attempt => Some(Verdict::Granted),
-            (_, Some(first)) if first == of.attempt => Some(Verdict::Accepted),
+            (Report::Ready, Some(first)) if first == attempt_ref.attempt => Some(Verdict::Granted),
+            (_, Some(first)) if first == attempt_ref.attempt => Some(Verdict::Accepted),
             (_, Some(_)) => Some(Verdict::Superseded),
             (Report::MapDone(counters), None) if !commits => {
-                self.accept(worker, of, &counters, now);
+                self.accept(worker, attempt_ref, &counters, now);
                 Some(Verdict::Accepted)
             }
-            (Report::Ready, None) if commits => self.ready(worker, of, now),
+            (Report::Ready, None) if commits => self.ready(worker, attempt_ref, now),
             (Report::Committed(counters), None) if commits => {
-                Some(self.committed(worker, of, &counters, now))
+                Some(self.committed(worker, attempt_ref, &counters, now))
             }
             // The report does not match the task's phase.
             _ => Some(Verdict::Superseded),
         };
         if let Some(verdict) = verdict {
-            self.verdict(worker, of, verdict);
+            self.verdict(worker, attempt_ref, verdict);
         }
     }
 
     /// Accepts a map attempt's output, which `worker` holds.
-    fn accept(&mut self, worker: WorkerId, of: AttemptRef, counters: &Counters, now: Instant) {
+    fn accept(
+        &mut self,
+        worker: WorkerId,
+        attempt_ref: AttemptRef,
+        counters: &Counters,
+        now: Instant,
+    ) {
         let counters = counters.clone();
         self.durability.record(Record::Accepted {
-            attempt: of,
+            attempt: attempt_ref,
             worker,
             counters: counters.clone(),
         });
-        self.done(worker, of, &counters, now);
+        self.done(worker, attempt_ref, &counters, now);
         let batch = self.durability.latest();
-        if let Some(job) = self.jobs.get_mut(&of.job) {
-            job.outputs.push((of.task.number, batch));
+        if let Some(job) = self.jobs.get_mut(&attempt_ref.job) {
+            job.outputs.push((attempt_ref.task.number, batch));
         }
     }
 
@@ -82,19 +88,21 @@ impl Scheduler {
     pub(crate) fn holds(
         &mut self,
         worker: WorkerId,
-        of: AttemptRef,
+        attempt_ref: AttemptRef,
         counters: &Counters,
         now: Instant,
     ) -> bool {
-        let Some(job) = self.jobs.get(&of.job).filter(|job| job.is_live()) else { return false };
-        if job.commits(of.task.phase) {
+        let Some(job) = self.jobs.get(&attempt_ref.job).filter(|job| job.is_live()) else {
+            return false;
+        };
+        if job.commits(attempt_ref.task.phase) {
             return false;
         }
-        match job.task(of.task) {
+        match job.task(attempt_ref.task) {
             Some(task) => match task.accepted {
-                Some((attempt, holder)) => attempt == of.attempt && holder == worker,
+                Some((attempt, holder)) => attempt == attempt_ref.attempt && holder == worker,
                 None => {
-                    self.accept(worker, of, counters, now);
+                    self.accept(worker, attempt_ref, counters, now);
                     true
                 }
             },
@@ -104,30 +112,35 @@ impl Scheduler {
 
     /// Handles a commit request. Returns `None` if the attempt must wait for another attempt's
     /// grant to end.
-    fn ready(&mut self, worker: WorkerId, of: AttemptRef, now: Instant) -> Option<Verdict> {
-        if !self.attempts.contains_key(&of.attempt) {
+    fn ready(
+        &mut self,
+        worker: WorkerId,
+        attempt_ref: AttemptRef,
+        now: Instant,
+    ) -> Option<Verdict> {
+        if !self.attempts.contains_key(&attempt_ref.attempt) {
             // The attempt was considered lost but is alive, so adopt it.
-            self.begin(of, worker, now, None, false);
+            self.begin(attempt_ref, worker, now, None, false);
         }
-        let attempt = self.attempts.get_mut(&of.attempt)?;
-        if attempt.of != of || attempt.worker != worker || attempt.is_probe {
+        let attempt = self.attempts.get_mut(&attempt_ref.attempt)?;
+        if attempt.of != attempt_ref || attempt.worker != worker || attempt.is_probe {
             return Some(Verdict::Superseded);
         }
         attempt.ready = true;
-        let job = self.jobs.get_mut(&of.job)?;
-        let old = job.old_grants.get(&of.task).map(|(attempt, _)| *attempt);
+        let job = self.jobs.get_mut(&attempt_ref.job)?;
+        let old = job.old_grants.get(&attempt_ref.task).map(|(attempt, _)| *attempt);
         // A grant from before a restart may still be in use, so wait for it to end.
-        if old.is_some_and(|old| old != of.attempt) {
+        if old.is_some_and(|old| old != attempt_ref.attempt) {
             return None;
         }
-        job.old_grants.remove(&of.task);
-        let task = job.task_mut(of.task)?;
+        job.old_grants.remove(&attempt_ref.task);
+        let task = job.task_mut(attempt_ref.task)?;
         match task.granted {
-            Some(granted) if granted != of.attempt => None,
+            Some(granted) if granted != attempt_ref.attempt => None,
             Some(_) => Some(Verdict::Granted),
             None => {
-                task.granted = Some(of.attempt);
-                self.durability.record(Record::Granted { attempt: of });
+                task.granted = Some(attempt_ref.attempt);
+                self.durability.record(Record::Granted { attempt: attempt_ref });
                 Some(Verdict::Granted)
             }
         }
@@ -135,11 +148,11 @@ impl Scheduler {
 
     /// Grants a ready attempt of the task, if there is one and no other attempt holds a grant.
     pub(crate) fn grant_next(&mut self, job: JobId, task: TaskId) {
-        let Some(known) = self.jobs.get(&job).filter(|job| job.is_live()) else { return };
-        if known.old_grants.contains_key(&task) {
+        let Some(job_state) = self.jobs.get(&job).filter(|job| job.is_live()) else { return };
+        if job_state.old_grants.contains_key(&task) {
             return;
         }
-        let Some(state) = known.task(task) else { return };
+        let Some(state) = job_state.task(task) else { return };
         if state.is_done() || state.granted.is_some() {
             return;
         }
@@ -148,12 +161,12 @@ impl Scheduler {
         let Some(worker) = self.attempts.get(&attempt).map(|attempt| attempt.worker) else {
             return;
         };
-        let of = AttemptRef { job, task, attempt };
+        let attempt_ref = AttemptRef { job, task, attempt };
         if let Some(state) = self.jobs.get_mut(&job).and_then(|job| job.task_mut(task)) {
             state.granted = Some(attempt);
         }
-        self.durability.record(Record::Granted { attempt: of });
-        self.verdict(worker, of, Verdict::Granted);
+        self.durability.record(Record::Granted { attempt: attempt_ref });
+        self.verdict(worker, attempt_ref, Verdict::Granted);
     }
 
     /// Records that a granted attempt has committed its output. If the grant has since passed to
@@ -161,40 +174,49 @@ impl Scheduler {
     fn committed(
         &mut self,
         worker: WorkerId,
-        of: AttemptRef,
+        attempt_ref: AttemptRef,
         counters: &Counters,
         now: Instant,
     ) -> Verdict {
-        let Some(job) = self.jobs.get_mut(&of.job) else { return Verdict::Superseded };
-        let granted = job.task(of.task).and_then(|task| task.granted);
-        let old = job.old_grants.get(&of.task).map(|(attempt, _)| *attempt);
-        if granted.or(old).is_some_and(|granted| granted != of.attempt) {
+        let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return Verdict::Superseded };
+        let granted = job.task(attempt_ref.task).and_then(|task| task.granted);
+        let old = job.old_grants.get(&attempt_ref.task).map(|(attempt, _)| *attempt);
+        if granted.or(old).is_some_and(|granted| granted != attempt_ref.attempt) {
             return Verdict::Superseded;
         }
-        job.old_grants.remove(&of.task);
+        job.old_grants.remove(&attempt_ref.task);
         let counters = counters.clone();
-        self.durability.record(Record::Committed { attempt: of, counters: counters.clone() });
-        self.done(worker, of, &counters, now);
+        self.durability
+            .record(Record::Committed { attempt: attempt_ref, counters: counters.clone() });
+        self.done(worker, attempt_ref, &counters, now);
         Verdict::Accepted
     }
 
     /// Completes a task with this attempt, and cancels the task's other attempts.
-    fn done(&mut self, worker: WorkerId, of: AttemptRef, counters: &Counters, now: Instant) {
-        let took = self.attempts.get(&of.attempt).map(|attempt| now.since(attempt.begun));
-        if let Some(known) = self.workers.get_mut(&worker) {
-            known.done += 1;
+    fn done(
+        &mut self,
+        worker: WorkerId,
+        attempt_ref: AttemptRef,
+        counters: &Counters,
+        now: Instant,
+    ) {
+        let duration =
+            self.attempts.get(&attempt_ref.attempt).map(|attempt| now.since(attempt.begun));
+        if let Some(worker_state) = self.workers.get_mut(&worker) {
+            worker_state.done += 1;
         }
-        let Some(job) = self.jobs.get_mut(&of.job) else { return };
-        job.count(of.task, counters);
-        let tasks = job.tasks_mut(of.task.phase);
-        if let Some(took) = took {
-            tasks.durations.add(took);
+        let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return };
+        job.count(attempt_ref.task, counters);
+        let tasks = job.tasks_mut(attempt_ref.task.phase);
+        if let Some(duration) = duration {
+            tasks.durations.add(duration);
         }
-        tasks.counts.skipped += tasks.skipped.get(&of.task.number).map_or(0, Vec::len) as u64;
-        for id in tasks.accept(of.task.number, of.attempt, worker) {
-            self.forget_attempt(id, id != of.attempt);
+        tasks.counts.skipped +=
+            tasks.skipped.get(&attempt_ref.task.number).map_or(0, Vec::len) as u64;
+        for id in tasks.accept(attempt_ref.task.number, attempt_ref.attempt, worker) {
+            self.forget_attempt(id, id != attempt_ref.attempt);
         }
-        self.end_if_complete(of.job, now);
+        self.end_if_complete(attempt_ref.job, now);
         self.changed = true;
     }
 
@@ -214,60 +236,64 @@ impl Scheduler {
     pub(crate) fn failed(
         &mut self,
         worker: WorkerId,
-        of: AttemptRef,
+        attempt_ref: AttemptRef,
         failure: Failure,
         now: Instant,
     ) {
-        let Some(attempt) = self.attempts.get(&of.attempt) else { return };
-        if attempt.of != of || attempt.worker != worker {
+        let Some(attempt) = self.attempts.get(&attempt_ref.attempt) else { return };
+        if attempt.of != attempt_ref || attempt.worker != worker {
             return;
         }
         let was_probe = attempt.is_probe;
-        let probed = self.probed_records(of).filter(|_| was_probe);
-        let Some(job) = self.jobs.get_mut(&of.job) else { return };
+        let probed = self.probed_records(attempt_ref).filter(|_| was_probe);
+        let Some(job) = self.jobs.get_mut(&attempt_ref.job) else { return };
         let error = failure.error;
-        job.given_up.insert(of.attempt);
+        job.given_up.insert(attempt_ref.attempt);
         job.record_error(TaskError {
-            task: of.task,
-            attempt: of.attempt,
+            task: attempt_ref.task,
+            attempt: attempt_ref.attempt,
             worker,
             error: error.clone(),
         });
-        let tasks = job.tasks_mut(of.task.phase);
+        let tasks = job.tasks_mut(attempt_ref.task.phase);
         match failure.cause {
             Cause::Fetch { .. } => tasks.counts.lost += 1,
             Cause::User { .. } | Cause::Worker => tasks.counts.failed += 1,
         }
-        if let Some(task) = tasks.get_mut(of.task.number) {
+        if let Some(task) = tasks.get_mut(attempt_ref.task.number) {
             task.failed_on = Some(worker);
         }
         // Only user failures count toward the task's failure limit. The others count as losses.
         match failure.cause {
             Cause::Fetch { map, from, corrupt } => {
-                self.end_attempt(of.attempt);
-                self.unfetched(of.job, map, from, corrupt);
-                self.count_loss(of.job, of.task, &error, now);
+                self.end_attempt(attempt_ref.attempt);
+                self.unfetched(attempt_ref.job, map, from, corrupt);
+                self.count_loss(attempt_ref.job, attempt_ref.task, &error, now);
             }
             Cause::Worker => {
-                self.count_worker_failure(of.job, worker);
-                self.end_attempt(of.attempt);
-                self.count_loss(of.job, of.task, &error, now);
+                self.count_worker_failure(attempt_ref.job, worker);
+                self.end_attempt(attempt_ref.attempt);
+                self.count_loss(attempt_ref.job, attempt_ref.task, &error, now);
             }
             Cause::User { suspects } => {
-                self.count_worker_failure(of.job, worker);
-                self.end_attempt(of.attempt);
+                self.count_worker_failure(attempt_ref.job, worker);
+                self.end_attempt(attempt_ref.attempt);
                 match probed {
-                    Some(_) => self.probe_ended(of.job, of.task, true, &error, now),
+                    Some(_) => {
+                        self.probe_ended(attempt_ref.job, attempt_ref.task, true, &error, now)
+                    }
                     None if was_probe => {}
-                    None => self.user_failed(of.job, of.task, suspects, &error, now),
+                    None => {
+                        self.user_failed(attempt_ref.job, attempt_ref.task, suspects, &error, now)
+                    }
                 }
             }
         }
     }
 
     fn count_worker_failure(&mut self, job: JobId, worker: WorkerId) {
-        if let Some(known) = self.workers.get_mut(&worker) {
-            known.failed += 1;
+        if let Some(worker_state) = self.workers.get_mut(&worker) {
+            worker_state.failed += 1;
         }
         if let Some(job) = self.jobs.get_mut(&job) {
             *job.worker_failures.entry(worker).or_default() += 1;
@@ -283,7 +309,7 @@ impl Scheduler {
         now: Instant,
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let (max, skips) = (job.spec.failures_max, job.spec.skip_bad_records);
+        let (max, may_skip) = (job.spec.failures_max, job.spec.skip_bad_records);
         let tasks = job.tasks_mut(task.phase);
         let Some(state) = tasks.get_mut(task.number) else { return };
         state.failures = state.failures.saturating_add(1);
@@ -293,7 +319,8 @@ impl Scheduler {
         let has_search = tasks.searches.contains_key(&task.number);
         match search {
             Some(search)
-                if !has_search && (exhausted || skips && failures >= bisect::FAILURES_BEFORE) =>
+                if !has_search
+                    && (exhausted || may_skip && failures >= bisect::FAILURES_BEFORE) =>
             {
                 let is_first = !tasks.skipped.contains_key(&task.number);
                 let search = if is_first { search.with_control() } else { search };
@@ -306,18 +333,18 @@ impl Scheduler {
         }
     }
 
-    fn probe_passed(&mut self, of: AttemptRef, now: Instant) {
-        let known = self.attempts.get(&of.attempt);
-        if known.is_none_or(|attempt| attempt.of != of || !attempt.is_probe) {
+    fn probe_passed(&mut self, attempt_ref: AttemptRef, now: Instant) {
+        let current = self.attempts.get(&attempt_ref.attempt);
+        if current.is_none_or(|attempt| attempt.of != attempt_ref || !attempt.is_probe) {
             return;
         }
-        self.end_attempt(of.attempt);
-        self.probe_ended(of.job, of.task, false, "", now);
+        self.end_attempt(attempt_ref.attempt);
+        self.probe_ended(attempt_ref.job, attempt_ref.task, false, "", now);
     }
 
     fn probe_ended(&mut self, id: JobId, task: TaskId, failed: bool, error: &str, now: Instant) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let (max, skips) = (job.spec.failures_max, job.spec.skip_bad_records);
+        let (max, may_skip) = (job.spec.failures_max, job.spec.skip_bad_records);
         let last = job.errors.iter().rev().find(|error| error.task == task);
         let last = last.map_or_else(String::new, |error| error.error.clone());
         let tasks = job.tasks_mut(task.phase);
@@ -325,26 +352,28 @@ impl Scheduler {
         let step = search.probed(failed);
         let failures = tasks.get(task.number).map_or(0, |task| task.failures);
         self.changed = true;
-        let ended = match step {
+        let failure = match step {
             Step::Again => return,
             Step::Always => {
-                Some(format!("{task}: user code fails whatever it reads, also nothing\n{error}"))
+                Some(format!("{task}: user code fails on any input, even an empty one\n{error}"))
             }
-            Step::Bad(record) if skips => {
+            Step::Bad(record) if may_skip => {
                 tasks.searches.remove(&task.number);
                 let skipped = tasks.skipped.entry(task.number).or_default();
-                let known = skipped.binary_search(&record);
-                if let Err(place) = known {
-                    skipped.insert(place, record);
+                let position = skipped.binary_search(&record);
+                if let Err(index) = position {
+                    skipped.insert(index, record);
                 }
                 let count = skipped.len();
                 // Reset the failure count, since the remaining records have not failed yet.
                 if let Some(task) = tasks.get_mut(task.number) {
                     task.failures = 0;
                 }
-                if known.is_ok() {
+                if position.is_ok() {
                     // The record was already skipped, so another search would only find it again.
-                    Some(format!("{task}: user code fails also without its bad records\n{error}"))
+                    Some(format!(
+                        "{task}: user code still fails with the bad records skipped\n{error}"
+                    ))
                 } else {
                     (count > bisect::SKIPPED_MAX).then(|| {
                         format!("{task}: more than {} bad records\n{error}", bisect::SKIPPED_MAX)
@@ -359,8 +388,8 @@ impl Scheduler {
                 (u32::from(failures) >= max).then(|| failure_message(task, failures, &last))
             }
         };
-        if let Some(why) = ended {
-            self.end_job(id, Outcome::Failed(why), now);
+        if let Some(reason) = failure {
+            self.end_job(id, Outcome::Failed(reason), now);
         }
     }
 
@@ -385,13 +414,13 @@ impl Scheduler {
 
     /// Counts a lost attempt, which is not known to be the task's fault. Too many losses fail the
     /// job.
-    pub(crate) fn count_loss(&mut self, id: JobId, task: TaskId, why: &str, now: Instant) {
+    pub(crate) fn count_loss(&mut self, id: JobId, task: TaskId, reason: &str, now: Instant) {
         let Some(state) = self.jobs.get_mut(&id).and_then(|job| job.task_mut(task)) else { return };
         state.losses = state.losses.saturating_add(1);
         let losses = state.losses;
         if u32::from(losses) >= self.config.losses_max {
-            let why = format!("{task} was lost with its worker {losses} times\n{why}");
-            self.end_job(id, Outcome::Failed(why), now);
+            let reason = format!("{task} was lost with its worker {losses} times\n{reason}");
+            self.end_job(id, Outcome::Failed(reason), now);
         }
     }
 
@@ -425,8 +454,8 @@ impl Scheduler {
     }
 
     pub(crate) fn forget_old_jobs(&mut self) {
-        let ended = self.jobs.len().saturating_sub(self.live.len());
-        let excess = ended.saturating_sub(self.config.ended_jobs_kept);
+        let failure = self.jobs.len().saturating_sub(self.live.len());
+        let excess = failure.saturating_sub(self.config.ended_jobs_kept);
         let old: Vec<_> =
             self.jobs.keys().filter(|id| !self.live.contains(id)).take(excess).copied().collect();
         for id in old {
@@ -436,5 +465,5 @@ impl Scheduler {
 }
 
 fn failure_message(task: TaskId, failures: u16, error: &str) -> String {
-    format!("{task} failed {failures} times, at last with:\n{error}")
+    format!("{task} failed {failures} times, last error:\n{error}")
 }

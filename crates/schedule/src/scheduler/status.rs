@@ -126,8 +126,8 @@ impl Scheduler {
     }
 
     fn describe(&self, job: &Job, now: Instant) -> JobStatus {
-        let ours = self.attempts.iter().filter(|(_, attempt)| attempt.of.job == job.id);
-        let mut running: Vec<_> = ours
+        let attempts = self.attempts.iter().filter(|(_, attempt)| attempt.of.job == job.id);
+        let mut running: Vec<_> = attempts
             .map(|(id, attempt)| AttemptStatus {
                 task: attempt.of.task,
                 attempt: *id,
@@ -139,7 +139,7 @@ impl Scheduler {
             })
             .collect();
         running.sort_by_key(|attempt| (std::cmp::Reverse(attempt.age), attempt.attempt));
-        let until = job.ended.as_ref().map_or(now, |(_, at)| *at);
+        let until = job.ended.as_ref().map_or(now, |(_, ended_at)| *ended_at);
         JobStatus {
             job: job.id,
             name: job.spec.name.clone(),
@@ -157,13 +157,13 @@ impl Scheduler {
 fn phase(job: &Job, phase: Phase) -> PhaseStatus {
     let tasks = job.tasks(phase);
     let (total, done) = (tasks.count(), tasks.done());
-    let left = total.saturating_sub(done);
+    let remaining = total.saturating_sub(done);
     // An ended job has no running tasks.
-    let waiting = if job.ended.is_some() { left } else { tasks.waiting().len() as u32 };
+    let waiting = if job.ended.is_some() { remaining } else { tasks.waiting().len() as u32 };
     PhaseStatus {
         total,
         waiting,
-        running: left.saturating_sub(waiting),
+        running: remaining.saturating_sub(waiting),
         done,
         counts: tasks.counts,
         median: tasks.durations.median().unwrap_or_default(),

@@ -88,7 +88,7 @@ impl Bench {
     pub fn restart(&mut self) {
         let records = self.journal.0.clone();
         self.scheduler =
-            Scheduler::recover(self.config.clone(), 8, records, self.now).expect("its own journal");
+            Scheduler::recover(self.config.clone(), 8, records, self.now).expect("valid journal");
         self.settle();
     }
 
@@ -97,14 +97,14 @@ impl Bench {
     }
 
     pub fn submit_spec(&mut self, spec: JobSpec) -> JobId {
-        let job = self.scheduler.submit(spec, self.now).expect("a job that can be");
+        let job = self.scheduler.submit(spec, self.now).expect("valid spec");
         self.settle();
         job
     }
 
     pub fn sign(&mut self, id: WorkerId, running: &[AttemptRef]) -> Sign {
         self.sequence += 1;
-        let life = WorkerEpoch(*self.lives.entry(id).or_insert(1));
+        let epoch = WorkerEpoch(*self.lives.entry(id).or_insert(1));
         let running = running.iter().map(|attempt| Running {
             attempt: *attempt,
             progress: self.sequence,
@@ -112,7 +112,7 @@ impl Bench {
             status: String::new(),
             is_probe: false,
         });
-        Sign { worker: id, life, sequence: self.sequence, running: running.collect() }
+        Sign { worker: id, life: epoch, sequence: self.sequence, running: running.collect() }
     }
 
     pub fn register(&mut self, number: u64) -> Heard {
@@ -125,13 +125,17 @@ impl Bench {
         running: &[AttemptRef],
         held: &[AttemptRef],
     ) -> Heard {
-        let sign = self.sign(worker(number), running);
+        let message = self.sign(worker(number), running);
         let held = held.iter().map(|attempt| Held { attempt: *attempt, counters: counted(1) });
-        let hello =
-            Registration { sign, address: self.address.to_owned(), slots: 4, held: held.collect() };
-        let heard = self.scheduler.register(hello, self.now).expect("a present life");
+        let registration = Registration {
+            sign: message,
+            address: self.address.to_owned(),
+            slots: 4,
+            held: held.collect(),
+        };
+        let reply = self.scheduler.register(registration, self.now).expect("current epoch");
         self.settle();
-        heard
+        reply
     }
 
     /// Restarts a worker, which registers with the outputs that it still holds.
@@ -146,17 +150,17 @@ impl Bench {
         number: u64,
         running: &[AttemptRef],
     ) -> Result<Heard, UnknownWorker> {
-        let sign = self.sign(worker(number), running);
-        let heard = self.scheduler.heartbeat(&sign, self.now);
+        let message = self.sign(worker(number), running);
+        let reply = self.scheduler.heartbeat(&message, self.now);
         self.settle();
-        heard
+        reply
     }
 
     /// Pulls up to `free` attempts, and returns those that are assigned immediately.
     pub fn pull(&mut self, number: u64, free: u32, running: &[AttemptRef]) -> Vec<Assignment> {
         let before = self.assigned.len();
-        let sign = self.sign(worker(number), running);
-        self.scheduler.pull(&sign, free, self.now).expect("a registered worker");
+        let message = self.sign(worker(number), running);
+        self.scheduler.pull(&message, free, self.now).expect("a registered worker");
         self.settle();
         let new = self.assigned[before..].iter().filter(|(id, _)| *id == worker(number));
         let new = new.map(|(_, assignment)| assignment.clone()).collect();
@@ -170,10 +174,10 @@ impl Bench {
     }
 
     pub fn take_beside(&mut self, number: u64, running: &[AttemptRef]) -> AttemptRef {
-        let mut all = self.mine.get(&number).cloned().unwrap_or_default();
-        all.extend(running);
-        let all: Vec<_> = all.into_iter().collect();
-        let mut assignments = self.pull(number, 1, &all);
+        let mut attempts = self.mine.get(&number).cloned().unwrap_or_default();
+        attempts.extend(running);
+        let attempts: Vec<_> = attempts.into_iter().collect();
+        let mut assignments = self.pull(number, 1, &attempts);
         assert_eq!(assignments.len(), 1, "worker {number} gets one attempt");
         let assignment = assignments.remove(0);
         assert_eq!(assignment.work, Work::Run);
@@ -186,11 +190,11 @@ impl Bench {
         if !matches!(report, Report::Ready) {
             self.mine.entry(number).or_default().remove(&attempt);
         }
-        let life = WorkerEpoch(*self.lives.entry(worker(number)).or_insert(1));
-        self.scheduler.report(worker(number), life, attempt, report, self.now);
+        let epoch = WorkerEpoch(*self.lives.entry(worker(number)).or_insert(1));
+        self.scheduler.report(worker(number), epoch, attempt, report, self.now);
         self.settle();
         let mut new = self.verdicts[before..].iter();
-        new.find(|(id, of, _)| (*id, *of) == (worker(number), attempt))
+        new.find(|(id, reported, _)| (*id, *reported) == (worker(number), attempt))
             .map(|(_, _, verdict)| *verdict)
     }
 
@@ -222,12 +226,13 @@ impl Bench {
         while let Some(output) = self.scheduler.poll(self.now) {
             match output {
                 Output::Write(batch) => {
-                    let receipt = persist(&mut self.journal, batch).expect("it keeps all");
+                    let receipt = persist(&mut self.journal, batch).expect("persisted");
                     self.scheduler.persisted(receipt);
                 }
                 Output::Submitted { .. } => {}
                 Output::Assign { worker, assignments, .. } => {
-                    self.assigned.extend(assignments.into_iter().map(|one| (worker, one)));
+                    self.assigned
+                        .extend(assignments.into_iter().map(|assignment| (worker, assignment)));
                 }
                 Output::Verdict { worker, attempt, verdict } => {
                     self.verdicts.push((worker, attempt, verdict));
@@ -237,7 +242,7 @@ impl Bench {
             }
         }
         if self.checks {
-            self.scheduler.check().expect("the books are right");
+            self.scheduler.check().expect("invariants hold");
         }
     }
 

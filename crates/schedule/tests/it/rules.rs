@@ -12,448 +12,458 @@ use crate::harness::{Bench, counted, tasks, user_failure, worker};
 const SECOND: Duration = Duration::from_secs(1);
 
 #[test]
-fn each_task_runs_once_when_nothing_fails() {
-    let mut bench = Bench::new();
-    let job = bench.submit(3, 2);
-    bench.register(1);
-    let maps = bench.do_maps(1, 3);
+fn each_task_runs_once_without_failures() {
+    let mut harness = Bench::new();
+    let job = harness.submit(3, 2);
+    harness.register(1);
+    let maps = harness.do_maps(1, 3);
     assert_eq!(tasks(&maps), [TaskId::map(0), TaskId::map(1), TaskId::map(2)]);
     for _ in 0..2 {
-        let reduce = bench.take(1);
-        bench.commit(1, reduce);
+        let reduce = harness.take(1);
+        harness.commit(1, reduce);
     }
-    assert_eq!(bench.ended, [(job, Outcome::Done)]);
-    let status = bench.scheduler.job(job, bench.now).expect("remembered");
+    assert_eq!(harness.ended, [(job, Outcome::Done)]);
+    let status = harness.scheduler.job(job, harness.now).expect("job is retained");
     assert_eq!((status.maps.counts.started, status.reduces.counts.started), (3, 2));
     assert_eq!(status.counters, counted(5));
-    assert_eq!(bench.assigned.len(), 5);
+    assert_eq!(harness.assigned.len(), 5);
 }
 
 #[test]
-fn no_reduce_begins_before_all_maps_are_done() {
-    let mut bench = Bench::new();
-    bench.submit(2, 1);
-    bench.register(1);
-    let (first, second) = (bench.take(1), bench.take(1));
-    bench.map_done(1, first);
-    assert_eq!(bench.pull(1, 4, &[second]), []);
-    bench.map_done(1, second);
-    let reduce = bench.pull(1, 4, &[]);
-    let (list, next) = bench.scheduler.map_outputs(reduce[0].attempt.job, 0).expect("live");
+fn reduces_wait_for_all_maps() {
+    let mut harness = Bench::new();
+    harness.submit(2, 1);
+    harness.register(1);
+    let (first, second) = (harness.take(1), harness.take(1));
+    harness.map_done(1, first);
+    assert_eq!(harness.pull(1, 4, &[second]), []);
+    harness.map_done(1, second);
+    let reduce = harness.pull(1, 4, &[]);
+    let (list, next) = harness.scheduler.map_outputs(reduce[0].attempt.job, 0).expect("live");
     assert_eq!((list.len(), reduce[0].outputs), (2, next));
 }
 
 #[test]
-fn a_worker_with_many_slots_leaves_tasks_for_others() {
-    let mut bench = Bench::new();
-    bench.submit(8, 1);
-    bench.register(1);
-    bench.register(2);
-    assert_eq!(bench.pull(1, 4, &[]).len(), 2);
-    assert_eq!(bench.pull(2, 4, &[]).len(), 1);
+fn assignments_are_shared_among_workers() {
+    let mut harness = Bench::new();
+    harness.submit(8, 1);
+    harness.register(1);
+    harness.register(2);
+    assert_eq!(harness.pull(1, 4, &[]).len(), 2);
+    assert_eq!(harness.pull(2, 4, &[]).len(), 1);
 }
 
 #[test]
-fn a_task_longer_than_its_lease_is_run_once_while_its_worker_lives() {
-    let mut bench = Bench::with(Config { backup_percent: 0, ..Config::default() });
-    bench.submit(1, 1);
-    bench.register(1);
-    bench.register(2);
-    let map = bench.take(1);
-    bench.pass(35 * SECOND, &[(1, &[map]), (2, &[])]);
-    assert_eq!(bench.pull(2, 4, &[]), []);
-    assert_eq!(bench.map_done(1, map), Some(Verdict::Accepted));
+fn heartbeats_keep_long_task_alive() {
+    let mut harness = Bench::with(Config { backup_percent: 0, ..Config::default() });
+    harness.submit(1, 1);
+    harness.register(1);
+    harness.register(2);
+    let map = harness.take(1);
+    harness.pass(35 * SECOND, &[(1, &[map]), (2, &[])]);
+    assert_eq!(harness.pull(2, 4, &[]), []);
+    assert_eq!(harness.map_done(1, map), Some(Verdict::Accepted));
 }
 
 #[test]
-fn the_task_of_a_silent_worker_goes_to_another() {
-    let mut bench = Bench::new();
-    bench.submit(1, 1);
-    bench.register(1);
-    bench.register(2);
-    let map = bench.take(1);
-    bench.pass(9 * SECOND, &[(2, &[])]);
-    assert_eq!(bench.pull(2, 4, &[]), []);
-    bench.pass(2 * SECOND, &[(2, &[])]);
-    let again = bench.take(2);
-    assert_eq!(again.task, map.task);
-    assert_ne!(again.attempt, map.attempt);
+fn silent_worker_task_is_reassigned() {
+    let mut harness = Bench::new();
+    harness.submit(1, 1);
+    harness.register(1);
+    harness.register(2);
+    let map = harness.take(1);
+    harness.pass(9 * SECOND, &[(2, &[])]);
+    assert_eq!(harness.pull(2, 4, &[]), []);
+    harness.pass(2 * SECOND, &[(2, &[])]);
+    let retry = harness.take(2);
+    assert_eq!(retry.task, map.task);
+    assert_ne!(retry.attempt, map.attempt);
 }
 
 #[test]
-fn an_attempt_that_its_worker_does_not_name_is_lost() {
-    let mut bench = Bench::new();
-    bench.submit(1, 1);
-    bench.register(1);
-    bench.take(1);
-    bench.pass(11 * SECOND, &[(1, &[])]);
-    assert_eq!(bench.pull(1, 1, &[])[0].attempt.task, TaskId::map(0));
+fn unreported_attempt_is_lost() {
+    let mut harness = Bench::new();
+    harness.submit(1, 1);
+    harness.register(1);
+    harness.take(1);
+    harness.pass(11 * SECOND, &[(1, &[])]);
+    assert_eq!(harness.pull(1, 1, &[])[0].attempt.task, TaskId::map(0));
 }
 
 /// Regression test: the pull was dropped as stale, and its worker waited until it timed out.
 #[test]
-fn a_pull_that_a_heartbeat_has_overtaken_is_answered() {
-    let mut bench = Bench::new();
-    bench.submit(1, 1);
-    bench.register(1);
-    let pull = bench.sign(worker(1), &[]);
-    bench.heartbeat(1, &[]).expect("registered");
-    bench.scheduler.pull(&pull, 1, bench.now).expect("registered");
-    bench.scheduler.pull(&pull, 1, bench.now).expect("registered");
-    bench.settle();
-    assert_eq!(bench.assigned.len(), 1, "once, although it came twice");
+fn pull_overtaken_by_heartbeat_is_answered() {
+    let mut harness = Bench::new();
+    harness.submit(1, 1);
+    harness.register(1);
+    let pull = harness.sign(worker(1), &[]);
+    harness.heartbeat(1, &[]).expect("registered");
+    harness.scheduler.pull(&pull, 1, harness.now).expect("registered");
+    harness.scheduler.pull(&pull, 1, harness.now).expect("registered");
+    harness.settle();
+    assert_eq!(harness.assigned.len(), 1, "a duplicate pull is answered once");
 }
 
 /// Regression test: a coordinator that was paused for a minute considered all workers dead and all
 /// map outputs lost.
 #[test]
-fn a_coordinator_that_was_stopped_gives_its_workers_time() {
-    let mut bench = Bench::new();
-    let job = bench.submit(2, 1);
-    bench.register(1);
-    let (done, running) = (bench.take(1), bench.take(1));
-    bench.map_done(1, done);
-    bench.now = bench.now + 60 * SECOND;
-    bench.scheduler.tick(bench.now);
-    bench.settle();
-    assert_eq!(bench.heartbeat(1, &[running]).expect("registered").cancel, []);
-    let maps = bench.scheduler.job(job, bench.now).expect("live").maps;
+fn coordinator_pause_extends_leases() {
+    let mut harness = Bench::new();
+    let job = harness.submit(2, 1);
+    harness.register(1);
+    let (done, running) = (harness.take(1), harness.take(1));
+    harness.map_done(1, done);
+    harness.now = harness.now + 60 * SECOND;
+    harness.scheduler.tick(harness.now);
+    harness.settle();
+    assert_eq!(harness.heartbeat(1, &[running]).expect("registered").cancel, []);
+    let maps = harness.scheduler.job(job, harness.now).expect("live").maps;
     assert_eq!((maps.done, maps.counts.lost), (1, 0));
     // After that, the lease has its normal duration.
-    bench.pass(12 * SECOND, &[]);
-    let maps = bench.scheduler.job(job, bench.now).expect("live").maps;
+    harness.pass(12 * SECOND, &[]);
+    let maps = harness.scheduler.job(job, harness.now).expect("live").maps;
     assert_eq!((maps.done, maps.counts.lost), (0, 2));
 }
 
 #[test]
-fn a_lost_answer_is_given_again_with_the_next_pull() {
-    let mut bench = Bench::new();
-    bench.submit(2, 1);
-    bench.register(1);
-    let first = bench.pull(1, 1, &[]);
-    let again = bench.pull(1, 1, &[]);
-    assert_eq!(first, again, "the worker does not know of it");
-    let second = bench.pull(1, 1, &[first[0].attempt]);
+fn lost_assignment_is_resent() {
+    let mut harness = Bench::new();
+    harness.submit(2, 1);
+    harness.register(1);
+    let first = harness.pull(1, 1, &[]);
+    let retry = harness.pull(1, 1, &[]);
+    assert_eq!(first, retry, "unconfirmed assignments are resent");
+    let second = harness.pull(1, 1, &[first[0].attempt]);
     assert_eq!(second[0].attempt.task, TaskId::map(1));
-    let status = bench.scheduler.jobs(bench.now).next().expect("one job");
+    let status = harness.scheduler.jobs(harness.now).next().expect("one job");
     assert_eq!(status.maps.counts.started, 2);
 }
 
 #[test]
-fn a_message_that_is_late_or_doubled_changes_nothing() {
-    let mut bench = Bench::new();
-    bench.submit(2, 1);
-    bench.register(1);
-    let old = bench.sign(worker(1), &[]);
-    let map = bench.take(1);
-    bench.heartbeat(1, &[map]).expect("registered");
-    let before = bench.assigned.len();
-    bench.scheduler.pull(&old, 4, bench.now).expect("registered");
-    bench.settle();
-    assert_eq!(bench.assigned.len(), before);
-    assert_eq!(bench.map_done(1, map), Some(Verdict::Accepted));
-    assert_eq!(bench.map_done(1, map), Some(Verdict::Accepted), "the answer was lost");
-    let status = bench.scheduler.jobs(bench.now).next().expect("one job");
+fn stale_and_duplicate_messages_are_ignored() {
+    let mut harness = Bench::new();
+    harness.submit(2, 1);
+    harness.register(1);
+    let old = harness.sign(worker(1), &[]);
+    let map = harness.take(1);
+    harness.heartbeat(1, &[map]).expect("registered");
+    let before = harness.assigned.len();
+    harness.scheduler.pull(&old, 4, harness.now).expect("registered");
+    harness.settle();
+    assert_eq!(harness.assigned.len(), before);
+    assert_eq!(harness.map_done(1, map), Some(Verdict::Accepted));
+    assert_eq!(harness.map_done(1, map), Some(Verdict::Accepted), "a retry gets the same verdict");
+    let status = harness.scheduler.jobs(harness.now).next().expect("one job");
     assert_eq!((status.maps.done, status.counters), (1, counted(1)));
 }
 
 #[test]
-fn a_failed_attempt_that_a_late_message_names_does_not_come_back() {
-    let mut bench = Bench::new();
-    bench.submit(1, 1);
-    bench.register(1);
-    let map = bench.take(1);
-    let late = bench.sign(worker(1), &[map]);
-    bench.report(1, map, user_failure(None));
-    let heard = bench.scheduler.heartbeat(&late, bench.now).expect("registered");
-    assert_eq!(heard.cancel, [map]);
-    assert_ne!(bench.take(1).attempt, map.attempt);
+fn late_heartbeat_does_not_revive_failed_attempt() {
+    let mut harness = Bench::new();
+    harness.submit(1, 1);
+    harness.register(1);
+    let map = harness.take(1);
+    let late = harness.sign(worker(1), &[map]);
+    harness.report(1, map, user_failure(None));
+    let reply = harness.scheduler.heartbeat(&late, harness.now).expect("registered");
+    assert_eq!(reply.cancel, [map]);
+    assert_ne!(harness.take(1).attempt, map.attempt);
 }
 
 #[test]
-fn the_first_of_two_outputs_counts_and_the_other_is_thrown_away() {
-    let mut bench = Bench::new();
-    bench.submit(1, 1);
-    bench.register(1);
-    bench.register(2);
-    let map = bench.take(1);
-    bench.pass(11 * SECOND, &[(2, &[])]);
-    let again = bench.take(2);
+fn first_output_wins() {
+    let mut harness = Bench::new();
+    harness.submit(1, 1);
+    harness.register(1);
+    harness.register(2);
+    let map = harness.take(1);
+    harness.pass(11 * SECOND, &[(2, &[])]);
+    let retry = harness.take(2);
     // The first worker was only paused.
-    assert_eq!(bench.map_done(1, map), Some(Verdict::Unknown));
-    assert_eq!(bench.register_with(1, &[map], &[]).cancel, []);
-    assert_eq!(bench.map_done(1, map), Some(Verdict::Accepted));
-    assert_eq!(bench.cancelled, [(worker(2), again)]);
-    assert_eq!(bench.map_done(2, again), Some(Verdict::Superseded));
-    assert_eq!(bench.heartbeat(2, &[again]).expect("registered").cancel, [again]);
-    let status = bench.scheduler.jobs(bench.now).next().expect("one job");
+    assert_eq!(harness.map_done(1, map), Some(Verdict::Unknown));
+    assert_eq!(harness.register_with(1, &[map], &[]).cancel, []);
+    assert_eq!(harness.map_done(1, map), Some(Verdict::Accepted));
+    assert_eq!(harness.cancelled, [(worker(2), retry)]);
+    assert_eq!(harness.map_done(2, retry), Some(Verdict::Superseded));
+    assert_eq!(harness.heartbeat(2, &[retry]).expect("registered").cancel, [retry]);
+    let status = harness.scheduler.jobs(harness.now).next().expect("one job");
     assert_eq!(status.counters, counted(1));
 }
 
 #[test]
-fn all_outputs_of_a_lost_worker_are_lost_at_once() {
-    let mut bench = Bench::new();
-    let job = bench.submit(4, 1);
-    bench.register(1);
-    bench.register(2);
-    bench.do_maps(1, 3);
-    let last = bench.take(2);
-    bench.map_done(2, last);
-    let reduce = bench.take(2);
-    bench.pass(11 * SECOND, &[(2, &[reduce])]);
-    let again: Vec<_> = (0..3).map(|_| bench.take_beside(2, &[reduce]).task).collect();
-    assert_eq!(again, [TaskId::map(0), TaskId::map(1), TaskId::map(2)]);
-    let status = bench.scheduler.job(job, bench.now).expect("live");
+fn lost_worker_loses_all_outputs() {
+    let mut harness = Bench::new();
+    let job = harness.submit(4, 1);
+    harness.register(1);
+    harness.register(2);
+    harness.do_maps(1, 3);
+    let last = harness.take(2);
+    harness.map_done(2, last);
+    let reduce = harness.take(2);
+    harness.pass(11 * SECOND, &[(2, &[reduce])]);
+    let retry: Vec<_> = (0..3).map(|_| harness.take_beside(2, &[reduce]).task).collect();
+    assert_eq!(retry, [TaskId::map(0), TaskId::map(1), TaskId::map(2)]);
+    let status = harness.scheduler.job(job, harness.now).expect("live");
     assert_eq!(status.maps.counts.reruns, 3);
 }
 
 #[test]
-fn outputs_are_not_lost_when_all_that_needs_them_is_done() {
-    let mut bench = Bench::new();
-    let job = bench.submit(2, 1);
-    bench.register(1);
-    bench.register(2);
-    bench.do_maps(1, 2);
-    let reduce = bench.take(2);
-    bench.commit(2, reduce);
-    assert_eq!(bench.ended, [(job, Outcome::Done)]);
-    bench.pass(11 * SECOND, &[(2, &[])]);
-    assert_eq!(bench.pull(2, 4, &[]), []);
+fn finished_job_does_not_rerun_lost_maps() {
+    let mut harness = Bench::new();
+    let job = harness.submit(2, 1);
+    harness.register(1);
+    harness.register(2);
+    harness.do_maps(1, 2);
+    let reduce = harness.take(2);
+    harness.commit(2, reduce);
+    assert_eq!(harness.ended, [(job, Outcome::Done)]);
+    harness.pass(11 * SECOND, &[(2, &[])]);
+    assert_eq!(harness.pull(2, 4, &[]), []);
 }
 
 #[test]
-fn a_worker_started_again_in_its_directory_brings_its_outputs_back() {
-    let mut bench = Bench::new();
-    bench.submit(3, 1);
-    bench.register(1);
-    let held = bench.do_maps(1, 2);
-    let unfinished = bench.take(1);
-    let before = bench.scheduler.map_outputs(held[0].job, 0).expect("live").1;
-    bench.address = "elsewhere:2";
-    assert_eq!(bench.reborn(1, &held[..1]).cancel, []);
-    let (moved, _) = bench.scheduler.map_outputs(held[0].job, before).expect("live");
-    assert_eq!(moved.len(), 1, "its new address is to be learned");
-    assert_eq!(bench.scheduler.address(worker(1)), Some("elsewhere:2"));
-    let again = [bench.take(1), bench.take(1)];
-    assert_eq!(tasks(&again), [held[1].task, unfinished.task]);
+fn restarted_worker_keeps_its_outputs() {
+    let mut harness = Bench::new();
+    harness.submit(3, 1);
+    harness.register(1);
+    let held = harness.do_maps(1, 2);
+    let unfinished = harness.take(1);
+    let before = harness.scheduler.map_outputs(held[0].job, 0).expect("live").1;
+    harness.address = "elsewhere:2";
+    assert_eq!(harness.reborn(1, &held[..1]).cancel, []);
+    let (moved, _) = harness.scheduler.map_outputs(held[0].job, before).expect("live");
+    assert_eq!(moved.len(), 1, "reducers must learn the new address");
+    assert_eq!(harness.scheduler.address(worker(1)), Some("elsewhere:2"));
+    let retry = [harness.take(1), harness.take(1)];
+    assert_eq!(tasks(&retry), [held[1].task, unfinished.task]);
 }
 
 #[test]
-fn counters_of_a_task_that_ran_again_are_counted_once() {
-    let mut bench = Bench::new();
-    let job = bench.submit(1, 1);
-    bench.register(1);
-    bench.do_maps(1, 1);
-    bench.reborn(1, &[]);
-    bench.do_maps(1, 1);
-    let reduce = bench.take(1);
-    bench.commit(1, reduce);
-    let status = bench.scheduler.job(job, bench.now).expect("remembered");
+fn rerun_task_is_counted_once() {
+    let mut harness = Bench::new();
+    let job = harness.submit(1, 1);
+    harness.register(1);
+    harness.do_maps(1, 1);
+    harness.reborn(1, &[]);
+    harness.do_maps(1, 1);
+    let reduce = harness.take(1);
+    harness.commit(1, reduce);
+    let status = harness.scheduler.job(job, harness.now).expect("job is retained");
     assert_eq!(status.counters, counted(2));
     assert_eq!((status.maps.counts.started, status.maps.counts.reruns), (2, 1));
 }
 
 #[test]
-fn one_attempt_is_granted_and_another_only_after_its_death() {
-    let mut bench = Bench::new();
-    bench.submit(0, 1);
-    bench.register(1);
-    bench.register(2);
-    let first = bench.take(1);
-    bench.pass(11 * SECOND, &[(2, &[])]);
-    let second = bench.take(2);
-    bench.register_with(1, &[first], &[]);
-    assert_eq!(bench.report(1, first, Report::Ready), Some(Verdict::Granted));
-    assert_eq!(bench.report(1, first, Report::Ready), Some(Verdict::Granted), "asked again");
-    assert_eq!(bench.report(2, second, Report::Ready), None, "somebody else may be at it");
-    bench.pass(11 * SECOND, &[(2, &[second])]);
-    let told = bench.verdicts.last().copied();
-    assert_eq!(told, Some((worker(2), second, Verdict::Granted)));
-    bench.register_with(1, &[first], &[]);
-    let late = bench.report(1, first, Report::Committed(counted(1)));
-    assert_eq!(late, Some(Verdict::Superseded), "the second one replaces it");
-    let verdict = bench.report(2, second, Report::Committed(counted(1)));
-    assert_eq!(verdict, Some(Verdict::Accepted));
-    assert_eq!(bench.ended.len(), 1);
-}
-
-#[test]
-fn a_commit_that_is_reported_late_counts_if_nobody_else_was_granted() {
-    let mut bench = Bench::new();
-    bench.submit(0, 1);
-    bench.register(1);
-    let reduce = bench.take(1);
-    assert_eq!(bench.report(1, reduce, Report::Ready), Some(Verdict::Granted));
-    bench.pass(11 * SECOND, &[]);
-    bench.register_with(1, &[reduce], &[]);
-    let verdict = bench.report(1, reduce, Report::Committed(counted(1)));
-    assert_eq!(verdict, Some(Verdict::Accepted));
-    assert_eq!(bench.ended.len(), 1);
-}
-
-#[test]
-fn maps_of_a_job_without_reduces_commit() {
-    let mut bench = Bench::new();
-    let job = bench.submit(2, 0);
-    bench.register(1);
-    let first = bench.take(1);
+fn grant_passes_only_after_holder_is_lost() {
+    let mut harness = Bench::new();
+    harness.submit(0, 1);
+    harness.register(1);
+    harness.register(2);
+    let first = harness.take(1);
+    harness.pass(11 * SECOND, &[(2, &[])]);
+    let second = harness.take(2);
+    harness.register_with(1, &[first], &[]);
+    assert_eq!(harness.report(1, first, Report::Ready), Some(Verdict::Granted));
     assert_eq!(
-        bench.map_done(1, first),
-        Some(Verdict::Superseded),
-        "a map that writes output asks"
+        harness.report(1, first, Report::Ready),
+        Some(Verdict::Granted),
+        "a retry keeps the grant"
     );
-    bench.commit(1, first);
-    bench.reborn(1, &[]);
-    let second = bench.take(1);
-    assert_eq!(second.task, TaskId::map(1), "output in its place outlives the worker");
-    bench.commit(1, second);
-    assert_eq!(bench.ended, [(job, Outcome::Done)]);
+    assert_eq!(harness.report(2, second, Report::Ready), None, "another attempt holds the grant");
+    harness.pass(11 * SECOND, &[(2, &[second])]);
+    let last_verdict = harness.verdicts.last().copied();
+    assert_eq!(last_verdict, Some((worker(2), second, Verdict::Granted)));
+    harness.register_with(1, &[first], &[]);
+    let late = harness.report(1, first, Report::Committed(counted(1)));
+    assert_eq!(late, Some(Verdict::Superseded), "the second one replaces it");
+    let verdict = harness.report(2, second, Report::Committed(counted(1)));
+    assert_eq!(verdict, Some(Verdict::Accepted));
+    assert_eq!(harness.ended.len(), 1);
 }
 
 #[test]
-fn a_late_attempt_gets_one_backup_on_another_worker() {
-    let mut bench = Bench::new();
-    let job = bench.submit(4, 1);
-    bench.register(1);
-    bench.register(2);
-    let slow = bench.take(1);
+fn late_commit_counts_without_other_grant() {
+    let mut harness = Bench::new();
+    harness.submit(0, 1);
+    harness.register(1);
+    let reduce = harness.take(1);
+    assert_eq!(harness.report(1, reduce, Report::Ready), Some(Verdict::Granted));
+    harness.pass(11 * SECOND, &[]);
+    harness.register_with(1, &[reduce], &[]);
+    let verdict = harness.report(1, reduce, Report::Committed(counted(1)));
+    assert_eq!(verdict, Some(Verdict::Accepted));
+    assert_eq!(harness.ended.len(), 1);
+}
+
+#[test]
+fn map_only_tasks_commit() {
+    let mut harness = Bench::new();
+    let job = harness.submit(2, 0);
+    harness.register(1);
+    let first = harness.take(1);
+    assert_eq!(
+        harness.map_done(1, first),
+        Some(Verdict::Superseded),
+        "a map-only task needs a grant"
+    );
+    harness.commit(1, first);
+    harness.reborn(1, &[]);
+    let second = harness.take(1);
+    assert_eq!(second.task, TaskId::map(1), "committed output survives its worker");
+    harness.commit(1, second);
+    assert_eq!(harness.ended, [(job, Outcome::Done)]);
+}
+
+#[test]
+fn straggler_gets_one_backup_elsewhere() {
+    let mut harness = Bench::new();
+    let job = harness.submit(4, 1);
+    harness.register(1);
+    harness.register(2);
+    let slow = harness.take(1);
     for _ in 0..3 {
-        let quick = bench.take_beside(2, &[]);
-        bench.pass(2 * SECOND, &[(1, &[slow]), (2, &[quick])]);
-        bench.map_done(2, quick);
+        let quick = harness.take_beside(2, &[]);
+        harness.pass(2 * SECOND, &[(1, &[slow]), (2, &[quick])]);
+        harness.map_done(2, quick);
     }
-    bench.pass(SECOND, &[(1, &[slow]), (2, &[])]);
-    assert_eq!(bench.pull(1, 1, &[slow]), [], "not where it runs already");
-    let backup = bench.take(2);
+    harness.pass(SECOND, &[(1, &[slow]), (2, &[])]);
+    assert_eq!(harness.pull(1, 1, &[slow]), [], "no backup on the same worker");
+    let backup = harness.take(2);
     assert_eq!(backup.task, slow.task);
-    assert_eq!(bench.pull(2, 4, &[backup]), [], "one is enough");
-    bench.map_done(2, backup);
-    assert_eq!(bench.cancelled, [(worker(1), slow)]);
-    let status = bench.scheduler.job(job, bench.now).expect("live");
+    assert_eq!(harness.pull(2, 4, &[backup]), [], "one is enough");
+    harness.map_done(2, backup);
+    assert_eq!(harness.cancelled, [(worker(1), slow)]);
+    let status = harness.scheduler.job(job, harness.now).expect("live");
     assert_eq!((status.maps.counts.backups, status.maps.done), (1, 4));
 }
 
 #[test]
-fn backups_are_few() {
-    let mut bench = Bench::new();
-    bench.submit(30, 1);
-    bench.register(1);
-    bench.register(2);
-    let slow: Vec<_> = (0..10).map(|_| bench.take_beside(1, &[])).collect();
+fn backups_are_limited() {
+    let mut harness = Bench::new();
+    harness.submit(30, 1);
+    harness.register(1);
+    harness.register(2);
+    let slow: Vec<_> = (0..10).map(|_| harness.take_beside(1, &[])).collect();
     for _ in 0..20 {
-        let quick = bench.take(2);
-        bench.pass(SECOND / 2, &[(1, &slow), (2, &[quick])]);
-        bench.map_done(2, quick);
+        let quick = harness.take(2);
+        harness.pass(SECOND / 2, &[(1, &slow), (2, &[quick])]);
+        harness.map_done(2, quick);
     }
-    bench.pass(20 * SECOND, &[(1, &slow), (2, &[])]);
+    harness.pass(20 * SECOND, &[(1, &slow), (2, &[])]);
     let mut backups = Vec::new();
-    while let [assignment] = &bench.pull(2, 1, &backups)[..] {
+    while let [assignment] = &harness.pull(2, 1, &backups)[..] {
         backups.push(assignment.attempt);
     }
     assert_eq!(backups.len(), 3, "a tenth of 30");
 }
 
 #[test]
-fn a_task_that_fails_too_often_fails_the_job_with_its_error() {
-    let mut bench = Bench::new();
-    let job = bench.submit(2, 1);
+fn repeated_failure_fails_job() {
+    let mut harness = Bench::new();
+    let job = harness.submit(2, 1);
     for number in 1..=3 {
-        bench.register(number);
+        harness.register(number);
     }
-    let other = bench.take(3);
+    let other = harness.take(3);
     for round in 0..4 {
-        assert_eq!(bench.ended, []);
-        let attempt = bench.take_beside(1 + round % 2, &[]);
-        bench.report(1 + round % 2, attempt, user_failure(None));
+        assert_eq!(harness.ended, []);
+        let attempt = harness.take_beside(1 + round % 2, &[]);
+        harness.report(1 + round % 2, attempt, user_failure(None));
     }
-    let [(ended, Outcome::Failed(why))] = &bench.ended[..] else { panic!("{:?}", bench.ended) };
+    let [(ended, Outcome::Failed(message))] = &harness.ended[..] else {
+        panic!("{:?}", harness.ended)
+    };
     assert_eq!(*ended, job);
-    assert!(why.contains("map 1 failed 4 times") && why.contains("boom"), "{why}");
-    assert_eq!(bench.heartbeat(3, &[other]).expect("registered").cancel, [other]);
-    assert_eq!(bench.map_done(3, other), Some(Verdict::Superseded));
+    assert!(message.contains("map 1 failed 4 times") && message.contains("boom"), "{message}");
+    assert_eq!(harness.heartbeat(3, &[other]).expect("registered").cancel, [other]);
+    assert_eq!(harness.map_done(3, other), Some(Verdict::Superseded));
 }
 
 #[test]
-fn a_task_is_not_retried_first_where_it_failed() {
-    let mut bench = Bench::new();
-    bench.submit(2, 1);
-    bench.register(1);
-    bench.register(2);
-    let first = bench.take(1);
-    bench.report(1, first, user_failure(None));
-    assert_eq!(bench.take(1).task, TaskId::map(1));
-    assert_eq!(bench.take(2).task, first.task);
+fn retry_prefers_another_worker() {
+    let mut harness = Bench::new();
+    harness.submit(2, 1);
+    harness.register(1);
+    harness.register(2);
+    let first = harness.take(1);
+    harness.report(1, first, user_failure(None));
+    assert_eq!(harness.take(1).task, TaskId::map(1));
+    assert_eq!(harness.take(2).task, first.task);
 }
 
 #[test]
-fn a_worker_on_which_all_fails_gets_no_more_while_there_is_another() {
-    let mut bench = Bench::new();
-    bench.submit(10, 1);
-    bench.register(1);
+fn failing_worker_is_avoided_while_others_exist() {
+    let mut harness = Bench::new();
+    harness.submit(10, 1);
+    harness.register(1);
     for _ in 0..3 {
-        let attempt = bench.take(1);
+        let attempt = harness.take(1);
         let failure = Failure { error: "disk full".into(), cause: Cause::Worker };
-        bench.report(1, attempt, Report::Failed(failure));
+        harness.report(1, attempt, Report::Failed(failure));
     }
-    let alone = bench.take(1);
-    bench.register(2);
-    assert_eq!(bench.pull(1, 1, &[alone]), []);
-    bench.take(2);
-    bench.scheduler.leave(worker(2), kontiki_schedule::WorkerEpoch(1), bench.now);
-    bench.settle();
-    assert_eq!(bench.pull(1, 1, &[alone]).len(), 1, "better a bad one than none");
+    let alone = harness.take(1);
+    harness.register(2);
+    assert_eq!(harness.pull(1, 1, &[alone]), []);
+    harness.take(2);
+    harness.scheduler.leave(worker(2), kontiki_schedule::WorkerEpoch(1), harness.now);
+    harness.settle();
+    assert_eq!(
+        harness.pull(1, 1, &[alone]).len(),
+        1,
+        "the only worker is used despite its failures"
+    );
 }
 
 #[test]
-fn a_task_that_kills_every_worker_fails_the_job() {
-    let mut bench = Bench::with(Config { losses_max: 5, ..Config::default() });
-    bench.submit(1, 1);
+fn repeated_loss_fails_job() {
+    let mut harness = Bench::with(Config { losses_max: 5, ..Config::default() });
+    harness.submit(1, 1);
     for _ in 0..5 {
-        assert_eq!(bench.ended, []);
-        bench.reborn(1, &[]);
-        bench.take(1);
+        assert_eq!(harness.ended, []);
+        harness.reborn(1, &[]);
+        harness.take(1);
     }
-    bench.reborn(1, &[]);
-    assert!(matches!(&bench.ended[..], [(_, Outcome::Failed(_))]), "{:?}", bench.ended);
+    harness.reborn(1, &[]);
+    assert!(matches!(&harness.ended[..], [(_, Outcome::Failed(_))]), "{:?}", harness.ended);
 }
 
 #[test]
-fn an_output_that_came_damaged_is_made_again() {
-    let mut bench = Bench::new();
-    bench.submit(2, 1);
-    bench.register(1);
-    let maps = bench.do_maps(1, 2);
-    let reduce = bench.take(1);
-    let known = bench.scheduler.map_outputs(reduce.job, 0).expect("live").1;
+fn corrupt_output_reruns_map() {
+    let mut harness = Bench::new();
+    harness.submit(2, 1);
+    harness.register(1);
+    let maps = harness.do_maps(1, 2);
+    let reduce = harness.take(1);
+    let position = harness.scheduler.map_outputs(reduce.job, 0).expect("live").1;
     let cause = Cause::Fetch { map: 1, from: maps[1].attempt, corrupt: true };
     let failure = Failure { error: "checksum".into(), cause };
-    bench.report(1, reduce, Report::Failed(failure));
-    let again = bench.take(1);
-    assert_eq!(again.task, TaskId::map(1));
-    assert_eq!(bench.pull(1, 4, &[again]), [], "the reduce waits for it");
-    bench.map_done(1, again);
-    let job = again.job;
-    let (new, next) = bench.scheduler.map_outputs(job, known).expect("live");
-    assert_eq!((new.len(), new[0].map, new[0].attempt, next), (1, 1, again.attempt, known + 1));
-    assert_eq!(bench.take(1).task, TaskId::reduce(0));
+    harness.report(1, reduce, Report::Failed(failure));
+    let retry = harness.take(1);
+    assert_eq!(retry.task, TaskId::map(1));
+    assert_eq!(harness.pull(1, 4, &[retry]), [], "the reduce waits for it");
+    harness.map_done(1, retry);
+    let job = retry.job;
+    let (new, next) = harness.scheduler.map_outputs(job, position).expect("live");
+    assert_eq!((new.len(), new[0].map, new[0].attempt, next), (1, 1, retry.attempt, position + 1));
+    assert_eq!(harness.take(1).task, TaskId::reduce(0));
 }
 
 #[test]
-fn an_output_that_one_reducer_cannot_reach_is_made_again_only_at_the_second_time() {
-    let mut bench = Bench::new();
-    bench.submit(1, 1);
-    bench.register(1);
-    bench.register(2);
-    let maps = bench.do_maps(1, 1);
-    for expect in [TaskId::reduce(0), TaskId::map(0)] {
-        let reduce = bench.take(2);
+fn unreachable_output_reruns_after_second_failure() {
+    let mut harness = Bench::new();
+    harness.submit(1, 1);
+    harness.register(1);
+    harness.register(2);
+    let maps = harness.do_maps(1, 1);
+    for expected in [TaskId::reduce(0), TaskId::map(0)] {
+        let reduce = harness.take(2);
         assert_eq!(reduce.task, TaskId::reduce(0));
         let cause = Cause::Fetch { map: 0, from: maps[0].attempt, corrupt: false };
         let failure = Failure { error: "connection refused".into(), cause };
-        bench.report(2, reduce, Report::Failed(failure));
-        let next = bench.scheduler.jobs(bench.now).next().expect("one job");
+        harness.report(2, reduce, Report::Failed(failure));
+        let next = harness.scheduler.jobs(harness.now).next().expect("one job");
         let map_waits = next.maps.waiting == 1;
-        assert_eq!(map_waits, expect == TaskId::map(0));
+        assert_eq!(map_waits, expected == TaskId::map(0));
     }
 }
 
@@ -462,15 +472,15 @@ fn skipping() -> JobSpec {
 }
 
 /// Simulates a mapper that fails on the `bad` records out of 1000.
-fn run_map(bench: &mut Bench, bad: &[u64]) -> (Vec<u64>, u32) {
+fn run_map(harness: &mut Bench, bad: &[u64]) -> (Vec<u64>, u32) {
     for probes in 0..200 {
-        let assignment = bench.pull(1, 1, &[]).remove(0);
+        let assignment = harness.pull(1, 1, &[]).remove(0);
         let (attempt, skip) = (assignment.attempt, assignment.skip);
         let report = match assignment.work {
             Work::Run => match bad.iter().find(|record| !skip.contains(record)) {
                 Some(first) => user_failure(Some(0..*first + 50)),
                 None => {
-                    bench.map_done(1, attempt);
+                    harness.map_done(1, attempt);
                     return (skip, probes);
                 }
             },
@@ -482,86 +492,87 @@ fn run_map(bench: &mut Bench, bad: &[u64]) -> (Vec<u64>, u32) {
                 }
             }
         };
-        bench.report(1, attempt, report);
-        if let Some((_, outcome)) = bench.ended.last() {
+        harness.report(1, attempt, report);
+        if let Some((_, outcome)) = harness.ended.last() {
             panic!("{outcome:?}");
         }
     }
-    panic!("no end");
+    panic!("the search does not terminate");
 }
 
 #[test]
-fn bad_records_are_found_and_left_out() {
-    let mut bench = Bench::new();
-    let job = bench.submit_spec(skipping());
-    bench.register(1);
-    let (skipped, attempts) = run_map(&mut bench, &[7, 400, 401, 999]);
+fn bad_records_are_found_and_skipped() {
+    let mut harness = Bench::new();
+    let job = harness.submit_spec(skipping());
+    harness.register(1);
+    let (skipped, attempts) = run_map(&mut harness, &[7, 400, 401, 999]);
     assert_eq!(skipped, [7, 400, 401, 999]);
     assert!(attempts < 4 * (2 + 12) + 1, "{attempts}");
-    let status = bench.scheduler.job(job, bench.now).expect("live");
+    let status = harness.scheduler.job(job, harness.now).expect("live");
     assert_eq!(status.maps.counts.skipped, 4);
 }
 
 #[test]
-fn without_leave_to_skip_the_bad_record_is_named() {
-    let mut bench = Bench::new();
-    bench.submit(1, 1);
-    bench.register(1);
-    while bench.ended.is_empty() {
-        let assignment = bench.pull(1, 1, &[]).remove(0);
+fn bad_record_is_reported_without_skipping() {
+    let mut harness = Bench::new();
+    harness.submit(1, 1);
+    harness.register(1);
+    while harness.ended.is_empty() {
+        let assignment = harness.pull(1, 1, &[]).remove(0);
         let report = match assignment.work {
             Work::Run => user_failure(Some(0..100)),
             Work::Probe(records) if records.contains(&42) => user_failure(None),
             Work::Probe(_) => Report::ProbePassed,
         };
-        bench.report(1, assignment.attempt, report);
+        harness.report(1, assignment.attempt, report);
     }
-    let Some((_, Outcome::Failed(why))) = bench.ended.last() else { panic!() };
-    assert!(why.contains("record 42") && why.contains("boom"), "{why}");
+    let Some((_, Outcome::Failed(message))) = harness.ended.last() else { panic!() };
+    assert!(message.contains("record 42") && message.contains("boom"), "{message}");
 }
 
 #[test]
-fn failures_that_no_record_explains_fail_the_job_in_the_end() {
-    let mut bench = Bench::new();
-    bench.submit_spec(skipping());
-    bench.register(1);
+fn unexplained_failures_fail_job() {
+    let mut harness = Bench::new();
+    harness.submit_spec(skipping());
+    harness.register(1);
     for _ in 0..100 {
-        let Some(assignment) = bench.pull(1, 1, &[]).pop() else { break };
+        let Some(assignment) = harness.pull(1, 1, &[]).pop() else { break };
         let report = match assignment.work {
             Work::Run => user_failure(Some(0..100)),
             Work::Probe(_) => Report::ProbePassed,
         };
-        bench.report(1, assignment.attempt, report);
+        harness.report(1, assignment.attempt, report);
     }
-    assert!(matches!(&bench.ended[..], [(_, Outcome::Failed(_))]), "{:?}", bench.ended);
+    assert!(matches!(&harness.ended[..], [(_, Outcome::Failed(_))]), "{:?}", harness.ended);
 }
 
 #[test]
-fn an_attempt_without_progress_is_stopped() {
-    let mut bench = Bench::with(Config { stall: Some(5 * SECOND), ..Config::default() });
-    bench.submit(1, 1);
-    bench.register(1);
-    let map = bench.take(1);
-    bench.pass(20 * SECOND, &[(1, &[map])]);
-    assert_eq!(bench.cancelled, [], "the bench's workers make progress");
-    let mut sign = bench.sign(worker(1), &[map]);
+fn stalled_attempt_is_cancelled() {
+    let mut harness = Bench::with(Config { stall: Some(5 * SECOND), ..Config::default() });
+    harness.submit(1, 1);
+    harness.register(1);
+    let map = harness.take(1);
+    harness.pass(20 * SECOND, &[(1, &[map])]);
+    assert_eq!(harness.cancelled, [], "the harness's workers make progress");
+    let mut heartbeat = harness.sign(worker(1), &[map]);
     for _ in 0..12 {
-        sign.running[0].progress = 0;
-        bench.now = bench.now + SECOND / 2;
-        sign = kontiki_schedule::Sign { running: sign.running, ..bench.sign(worker(1), &[]) };
-        let _ = bench.scheduler.heartbeat(&sign, bench.now);
-        bench.scheduler.tick(bench.now);
-        bench.settle();
+        heartbeat.running[0].progress = 0;
+        harness.now = harness.now + SECOND / 2;
+        heartbeat =
+            kontiki_schedule::Sign { running: heartbeat.running, ..harness.sign(worker(1), &[]) };
+        let _ = harness.scheduler.heartbeat(&heartbeat, harness.now);
+        harness.scheduler.tick(harness.now);
+        harness.settle();
     }
-    assert_eq!(bench.cancelled, [(worker(1), map)]);
-    assert_ne!(bench.take(1).attempt, map.attempt);
+    assert_eq!(harness.cancelled, [(worker(1), map)]);
+    assert_ne!(harness.take(1).attempt, map.attempt);
 }
 
 #[test]
-fn nothing_leaves_before_what_it_says_is_durable() {
+fn outputs_wait_for_durability() {
     let now = Instant(0);
     let mut scheduler = Scheduler::new(Config::default(), 1, now);
-    scheduler.submit(JobSpec::new("test", 1, 1), now).expect("a job that can be");
+    scheduler.submit(JobSpec::new("test", 1, 1), now).expect("valid spec");
     let mut receipts = Vec::new();
     while let Some(output) = scheduler.poll(now) {
         let Output::Write(batch) = output else { panic!("{output:?} left early") };
@@ -571,248 +582,252 @@ fn nothing_leaves_before_what_it_says_is_durable() {
     let other = Scheduler::new(Config::default(), 2, now);
     drop(other);
     for receipt in receipts {
-        scheduler.persisted(receipt.expect("kept"));
+        scheduler.persisted(receipt.expect("persisted"));
     }
     assert!(matches!(scheduler.poll(now), Some(Output::Submitted { .. })));
 }
 
 #[test]
-fn a_coordinator_started_again_runs_no_finished_map_again() {
-    let mut bench = Bench::new();
-    let job = bench.submit(3, 1);
-    bench.register(1);
-    bench.register(2);
-    let held = bench.do_maps(1, 2);
-    let running = bench.take(2);
-    bench.restart();
-    assert_eq!(bench.heartbeat(1, &[]), Err(kontiki_schedule::UnknownWorker));
-    bench.register_with(1, &[], &held);
-    assert_eq!(bench.pull(1, 4, &[]), [], "who else may be at it is not known yet");
-    bench.register_with(2, &[running], &[]);
-    bench.pass(2 * SECOND, &[(1, &[]), (2, &[running])]);
-    assert_eq!(bench.pull(1, 4, &[]), []);
-    assert_eq!(bench.map_done(2, running), Some(Verdict::Accepted));
-    let reduce = bench.take(1);
-    bench.commit(1, reduce);
-    assert_eq!(bench.ended, [(job, Outcome::Done)]);
-    let status = bench.scheduler.job(job, bench.now).expect("remembered");
+fn restart_keeps_finished_maps() {
+    let mut harness = Bench::new();
+    let job = harness.submit(3, 1);
+    harness.register(1);
+    harness.register(2);
+    let held = harness.do_maps(1, 2);
+    let running = harness.take(2);
+    harness.restart();
+    assert_eq!(harness.heartbeat(1, &[]), Err(kontiki_schedule::UnknownWorker));
+    harness.register_with(1, &[], &held);
+    assert_eq!(harness.pull(1, 4, &[]), [], "other workers may still reattach");
+    harness.register_with(2, &[running], &[]);
+    harness.pass(2 * SECOND, &[(1, &[]), (2, &[running])]);
+    assert_eq!(harness.pull(1, 4, &[]), []);
+    assert_eq!(harness.map_done(2, running), Some(Verdict::Accepted));
+    let reduce = harness.take(1);
+    harness.commit(1, reduce);
+    assert_eq!(harness.ended, [(job, Outcome::Done)]);
+    let status = harness.scheduler.job(job, harness.now).expect("job is retained");
     assert_eq!((status.maps.counts.reruns, status.counters), (0, counted(4)));
 }
 
 #[test]
-fn outputs_of_a_worker_that_does_not_come_back_after_a_restart_are_made_again() {
-    let mut bench = Bench::new();
-    bench.submit(2, 1);
-    bench.register(1);
-    bench.do_maps(1, 2);
-    bench.restart();
-    bench.register(2);
-    bench.pass(5 * SECOND, &[(2, &[])]);
-    assert_eq!(bench.pull(2, 4, &[]), [], "it may come back");
-    bench.pass(6 * SECOND, &[(2, &[])]);
-    assert_eq!(bench.take(2).task, TaskId::map(0));
+fn absent_worker_outputs_rerun_after_restart() {
+    let mut harness = Bench::new();
+    harness.submit(2, 1);
+    harness.register(1);
+    harness.do_maps(1, 2);
+    harness.restart();
+    harness.register(2);
+    harness.pass(5 * SECOND, &[(2, &[])]);
+    assert_eq!(harness.pull(2, 4, &[]), [], "it may come back");
+    harness.pass(6 * SECOND, &[(2, &[])]);
+    assert_eq!(harness.take(2).task, TaskId::map(0));
 }
 
 /// Found by `mr-all`, seed 141. A worker resumed from its position in the previous coordinator's
 /// output list, missed the re-executed maps, and tried a hundred times to fetch a lost output.
 #[test]
-fn who_has_read_the_list_of_outputs_before_a_restart_gets_all_of_it_after() {
-    let mut bench = Bench::new();
-    let job = bench.submit(2, 1);
-    bench.register(1);
-    let held = bench.do_maps(1, 2);
-    bench.address = "elsewhere:2";
-    bench.reborn(1, &held);
-    let (_, before) = bench.scheduler.map_outputs(job, 0).expect("live");
-    bench.restart();
-    bench.register_with(1, &[], &held[..1]);
-    bench.pass(2 * SECOND, &[(1, &[])]);
-    let again = bench.take(1);
-    bench.map_done(1, again);
-    let reduce = bench.pull(1, 4, &[]);
+fn stale_output_position_returns_whole_list() {
+    let mut harness = Bench::new();
+    let job = harness.submit(2, 1);
+    harness.register(1);
+    let held = harness.do_maps(1, 2);
+    harness.address = "elsewhere:2";
+    harness.reborn(1, &held);
+    let (_, before) = harness.scheduler.map_outputs(job, 0).expect("live");
+    harness.restart();
+    harness.register_with(1, &[], &held[..1]);
+    harness.pass(2 * SECOND, &[(1, &[])]);
+    let retry = harness.take(1);
+    harness.map_done(1, retry);
+    let reduce = harness.pull(1, 4, &[]);
     assert!(reduce[0].outputs > before);
-    let (list, next) = bench.scheduler.map_outputs(job, before).expect("live");
+    let (list, next) = harness.scheduler.map_outputs(job, before).expect("live");
     assert_eq!(next, reduce[0].outputs);
     let last = list.iter().rfind(|output| output.map == held[1].task.number).expect("listed");
-    assert_eq!(last.attempt, again.attempt);
+    assert_eq!(last.attempt, retry.attempt);
     assert!(list.iter().any(|output| output.map == held[0].task.number));
 }
 
 #[test]
-fn a_grant_outlives_the_coordinator() {
-    let mut bench = Bench::new();
-    let job = bench.submit(0, 1);
-    bench.register(1);
-    let first = bench.take(1);
-    assert_eq!(bench.report(1, first, Report::Ready), Some(Verdict::Granted));
-    bench.restart();
-    bench.register(2);
-    bench.pass(2 * SECOND, &[(2, &[])]);
-    let second = bench.take(2);
-    assert_eq!(bench.report(2, second, Report::Ready), None, "the first may be at it");
-    bench.register_with(1, &[first], &[]);
-    let verdict = bench.report(1, first, Report::Committed(counted(1)));
+fn grant_survives_restart() {
+    let mut harness = Bench::new();
+    let job = harness.submit(0, 1);
+    harness.register(1);
+    let first = harness.take(1);
+    assert_eq!(harness.report(1, first, Report::Ready), Some(Verdict::Granted));
+    harness.restart();
+    harness.register(2);
+    harness.pass(2 * SECOND, &[(2, &[])]);
+    let second = harness.take(2);
+    assert_eq!(
+        harness.report(2, second, Report::Ready),
+        None,
+        "the first attempt may still commit"
+    );
+    harness.register_with(1, &[first], &[]);
+    let verdict = harness.report(1, first, Report::Committed(counted(1)));
     assert_eq!(verdict, Some(Verdict::Accepted));
-    assert_eq!(bench.ended, [(job, Outcome::Done)]);
+    assert_eq!(harness.ended, [(job, Outcome::Done)]);
 }
 
 #[test]
-fn a_grant_of_an_earlier_coordinator_ends_with_the_lease() {
-    let mut bench = Bench::new();
-    bench.submit(0, 1);
-    bench.register(1);
-    let first = bench.take(1);
-    bench.report(1, first, Report::Ready);
-    bench.restart();
-    bench.register(2);
-    bench.pass(2 * SECOND, &[(2, &[])]);
-    let second = bench.take(2);
-    assert_eq!(bench.report(2, second, Report::Ready), None);
-    bench.pass(9 * SECOND, &[(2, &[second])]);
-    assert_eq!(bench.verdicts.last().copied(), Some((worker(2), second, Verdict::Granted)));
+fn old_grant_expires_with_lease() {
+    let mut harness = Bench::new();
+    harness.submit(0, 1);
+    harness.register(1);
+    let first = harness.take(1);
+    harness.report(1, first, Report::Ready);
+    harness.restart();
+    harness.register(2);
+    harness.pass(2 * SECOND, &[(2, &[])]);
+    let second = harness.take(2);
+    assert_eq!(harness.report(2, second, Report::Ready), None);
+    harness.pass(9 * SECOND, &[(2, &[second])]);
+    assert_eq!(harness.verdicts.last().copied(), Some((worker(2), second, Verdict::Granted)));
 }
 
 /// Found by `mr-moments`, seed 1000004. An attempt held the commit grant. The coordinator restarted
 /// and adopted the attempt, but forgot the grant and gave it to another attempt.
 #[test]
-fn an_attempt_that_comes_back_keeps_its_grant() {
-    let mut bench = Bench::new();
-    bench.submit(0, 1);
-    bench.register(1);
-    let first = bench.take(1);
-    assert_eq!(bench.report(1, first, Report::Ready), Some(Verdict::Granted));
-    bench.restart();
-    bench.register(2);
-    bench.pass(2 * SECOND, &[(2, &[])]);
-    let second = bench.take(2);
-    bench.register_with(1, &[first], &[]);
-    assert_eq!(bench.report(2, second, Report::Ready), None);
-    assert_eq!(bench.report(1, first, Report::Ready), Some(Verdict::Granted));
+fn adopted_attempt_keeps_grant() {
+    let mut harness = Bench::new();
+    harness.submit(0, 1);
+    harness.register(1);
+    let first = harness.take(1);
+    assert_eq!(harness.report(1, first, Report::Ready), Some(Verdict::Granted));
+    harness.restart();
+    harness.register(2);
+    harness.pass(2 * SECOND, &[(2, &[])]);
+    let second = harness.take(2);
+    harness.register_with(1, &[first], &[]);
+    assert_eq!(harness.report(2, second, Report::Ready), None);
+    assert_eq!(harness.report(1, first, Report::Ready), Some(Verdict::Granted));
     // Once the first attempt is lost, the second one gets the grant.
-    bench.pass(11 * SECOND, &[(2, &[second])]);
-    assert_eq!(bench.verdicts.last().copied(), Some((worker(2), second, Verdict::Granted)));
+    harness.pass(11 * SECOND, &[(2, &[second])]);
+    assert_eq!(harness.verdicts.last().copied(), Some((worker(2), second, Verdict::Granted)));
 }
 
 /// Found by `mr-coordinator`, seed 110. A worker registered twice after a restart, the second time
 /// while the verdict on a newly accepted output was in flight. The output was considered lost, the
 /// verdict arrived, and the map task was re-executed when the attempt's lease expired.
 #[test]
-fn an_output_whose_verdict_is_on_its_way_is_not_lost_by_registering() {
-    let mut bench = Bench::new();
-    let job = bench.submit(1, 1);
-    bench.register(1);
-    let map = bench.take(1);
-    assert_eq!(bench.map_done(1, map), Some(Verdict::Accepted));
-    bench.register_with(1, &[map], &[]);
-    bench.pass(11 * SECOND, &[(1, &[])]);
-    let maps = bench.scheduler.job(job, bench.now).expect("it is known").maps;
+fn reregistration_keeps_output_with_pending_verdict() {
+    let mut harness = Bench::new();
+    let job = harness.submit(1, 1);
+    harness.register(1);
+    let map = harness.take(1);
+    assert_eq!(harness.map_done(1, map), Some(Verdict::Accepted));
+    harness.register_with(1, &[map], &[]);
+    harness.pass(11 * SECOND, &[(1, &[])]);
+    let maps = harness.scheduler.job(job, harness.now).expect("job is retained").maps;
     assert_eq!((maps.done, maps.waiting, maps.counts.lost), (1, 0, 0));
 }
 
 #[test]
-fn attempts_of_two_lives_of_the_coordinator_differ() {
-    let mut bench = Bench::new();
-    bench.submit(1, 1);
-    bench.register(1);
-    let first = bench.take(1);
-    bench.restart();
-    bench.pass(2 * SECOND, &[]);
-    bench.reborn(1, &[]);
-    assert_ne!(bench.take(1).attempt, first.attempt);
+fn attempt_ids_differ_across_restarts() {
+    let mut harness = Bench::new();
+    harness.submit(1, 1);
+    harness.register(1);
+    let first = harness.take(1);
+    harness.restart();
+    harness.pass(2 * SECOND, &[]);
+    harness.reborn(1, &[]);
+    assert_ne!(harness.take(1).attempt, first.attempt);
 }
 
 #[test]
-fn a_checkpoint_says_what_the_journal_says() {
-    let mut bench = Bench::new();
-    let job = bench.submit(3, 2);
-    bench.submit(1, 0);
-    let cancelled = bench.submit(5, 5);
-    bench.scheduler.cancel(cancelled, bench.now);
-    bench.register(1);
-    let maps = bench.do_maps(1, 3);
-    let reduce = bench.take(1);
-    bench.commit(1, reduce);
-    let ready = bench.take(1);
-    bench.report(1, ready, Report::Ready);
-    bench.reborn(1, &maps[1..]);
+fn checkpoint_matches_journal() {
+    let mut harness = Bench::new();
+    let job = harness.submit(3, 2);
+    harness.submit(1, 0);
+    let cancelled = harness.submit(5, 5);
+    harness.scheduler.cancel(cancelled, harness.now);
+    harness.register(1);
+    let maps = harness.do_maps(1, 3);
+    let reduce = harness.take(1);
+    harness.commit(1, reduce);
+    let ready = harness.take(1);
+    harness.report(1, ready, Report::Ready);
+    harness.reborn(1, &maps[1..]);
     let replay = |records| {
-        let scheduler = Scheduler::recover(bench.config.clone(), 9, records, bench.now);
-        scheduler.expect("its own records").checkpoint()
+        let scheduler = Scheduler::recover(harness.config.clone(), 9, records, harness.now);
+        scheduler.expect("valid records").checkpoint()
     };
-    let short = bench.scheduler.checkpoint();
-    let (from_short, from_journal) = (replay(short.clone()), replay(bench.journal.0.clone()));
+    let short = harness.scheduler.checkpoint();
+    let (from_short, from_journal) = (replay(short.clone()), replay(harness.journal.0.clone()));
     // The journal does not record lost outputs. The scheduler learns of them when workers
     // reconnect.
     let without_lost: Vec<_> =
         from_journal.iter().filter(|record| !from_short.contains(record)).collect();
     assert_eq!(without_lost.len(), 3, "{without_lost:?} against {from_short:?}");
-    let status = Scheduler::recover(bench.config.clone(), 9, short, bench.now).expect("valid");
-    let status = status.job(job, bench.now).expect("there");
+    let status = Scheduler::recover(harness.config.clone(), 9, short, harness.now).expect("valid");
+    let status = status.job(job, harness.now).expect("present");
     assert_eq!(status.counters, counted(4));
     assert_eq!((status.maps.done, status.reduces.done), (2, 1));
 }
 
 #[test]
-fn an_ended_job_is_told_again_after_a_restart() {
-    let mut bench = Bench::new();
-    let job = bench.submit(0, 1);
-    bench.register(1);
-    let reduce = bench.take(1);
-    bench.commit(1, reduce);
-    bench.ended.clear();
-    bench.restart();
-    assert_eq!(bench.ended, [(job, Outcome::Done)]);
-    assert_eq!(bench.scheduler.outcome(job), Some(&Outcome::Done));
+fn outcome_is_emitted_again_after_restart() {
+    let mut harness = Bench::new();
+    let job = harness.submit(0, 1);
+    harness.register(1);
+    let reduce = harness.take(1);
+    harness.commit(1, reduce);
+    harness.ended.clear();
+    harness.restart();
+    assert_eq!(harness.ended, [(job, Outcome::Done)]);
+    assert_eq!(harness.scheduler.outcome(job), Some(&Outcome::Done));
 }
 
 #[test]
-fn nothing_is_under_way_of_a_cancelled_job() {
-    let mut bench = Bench::new();
-    let job = bench.submit(2, 1);
-    bench.register(1);
-    bench.take(1);
-    let maps = |bench: &Bench| {
-        let maps = bench.scheduler.jobs(bench.now).next().expect("the job").maps;
+fn cancelled_job_has_no_running_tasks() {
+    let mut harness = Bench::new();
+    let job = harness.submit(2, 1);
+    harness.register(1);
+    harness.take(1);
+    let maps = |harness: &Bench| {
+        let maps = harness.scheduler.jobs(harness.now).next().expect("the job").maps;
         (maps.waiting, maps.running, maps.done)
     };
-    assert_eq!(maps(&bench), (1, 1, 0));
-    assert!(bench.scheduler.cancel(job, bench.now));
-    assert_eq!(maps(&bench), (2, 0, 0));
+    assert_eq!(maps(&harness), (1, 1, 0));
+    assert!(harness.scheduler.cancel(job, harness.now));
+    assert_eq!(maps(&harness), (2, 0, 0));
 }
 
 #[test]
-fn old_jobs_are_forgotten() {
-    let mut bench = Bench::with(Config { ended_jobs_kept: 2, ..Config::default() });
+fn old_jobs_are_evicted() {
+    let mut harness = Bench::with(Config { ended_jobs_kept: 2, ..Config::default() });
     for _ in 0..5 {
-        let job = bench.submit(1, 1);
-        assert!(bench.scheduler.cancel(job, bench.now));
+        let job = harness.submit(1, 1);
+        assert!(harness.scheduler.cancel(job, harness.now));
     }
-    assert_eq!(bench.scheduler.jobs(bench.now).count(), 2);
+    assert_eq!(harness.scheduler.jobs(harness.now).count(), 2);
 }
 
 #[test]
-fn a_job_without_tasks_is_done_at_once() {
-    let mut bench = Bench::new();
-    let job = bench.submit(0, 0);
-    assert_eq!(bench.ended, [(job, Outcome::Done)]);
+fn empty_job_completes_immediately() {
+    let mut harness = Bench::new();
+    let job = harness.submit(0, 0);
+    assert_eq!(harness.ended, [(job, Outcome::Done)]);
 }
 
 #[test]
-fn a_job_that_cannot_be_is_refused() {
-    let mut bench = Bench::new();
+fn rejects_invalid_spec() {
+    let mut harness = Bench::new();
     let many = JobSpec::new("test", kontiki_schedule::TASKS_MAX + 1, 1);
-    assert!(bench.scheduler.submit(many, bench.now).is_err());
+    assert!(harness.scheduler.submit(many, harness.now).is_err());
     let none = JobSpec { failures_max: 0, ..JobSpec::new("test", 1, 1) };
-    assert!(bench.scheduler.submit(none, bench.now).is_err());
+    assert!(harness.scheduler.submit(none, harness.now).is_err());
 }
 
 #[test]
-fn a_job_that_is_submitted_again_is_the_same() {
-    let mut bench = Bench::new();
+fn resubmission_returns_same_job() {
+    let mut harness = Bench::new();
     let spec = JobSpec { token: 9, ..JobSpec::new("test", 2, 1) };
-    let job = bench.submit_spec(spec.clone());
-    assert_eq!(bench.submit_spec(spec.clone()), job);
-    bench.restart();
-    assert_eq!(bench.submit_spec(spec.clone()), job);
-    assert_ne!(bench.submit_spec(JobSpec { token: 10, ..spec }), job);
+    let job = harness.submit_spec(spec.clone());
+    assert_eq!(harness.submit_spec(spec.clone()), job);
+    harness.restart();
+    assert_eq!(harness.submit_spec(spec.clone()), job);
+    assert_ne!(harness.submit_spec(JobSpec { token: 10, ..spec }), job);
 }

@@ -33,33 +33,33 @@ fn peak_bytes() -> u64 {
 }
 
 #[test]
-fn ten_thousand_by_ten_thousand_take_little_memory_and_little_time() {
-    let mut bench = Bench::quick();
+fn large_job_stays_within_memory_and_time() {
+    let mut harness = Bench::quick();
     let before = busy();
-    let job = bench.submit(TASKS, TASKS);
-    (0..WORKERS).for_each(|worker| drop(bench.register(worker)));
+    let job = harness.submit(TASKS, TASKS);
+    (0..WORKERS).for_each(|worker| drop(harness.register(worker)));
     // Each worker's running attempts. A worker finishes half of them before it pulls again.
-    let mut open: BTreeMap<u64, Vec<AttemptRef>> = BTreeMap::new();
-    while bench.ended.is_empty() {
+    let mut running: BTreeMap<u64, Vec<AttemptRef>> = BTreeMap::new();
+    while harness.ended.is_empty() {
         for worker in 0..WORKERS {
-            let mine = open.entry(worker).or_default();
-            let kept = mine.len() / 2;
-            for attempt in mine.drain(kept..).collect::<Vec<_>>() {
+            let attempts = running.entry(worker).or_default();
+            let half = attempts.len() / 2;
+            for attempt in attempts.drain(half..).collect::<Vec<_>>() {
                 match attempt.task.phase {
-                    Phase::Map => drop(bench.map_done(worker, attempt)),
-                    Phase::Reduce => bench.commit(worker, attempt),
+                    Phase::Map => drop(harness.map_done(worker, attempt)),
+                    Phase::Reduce => harness.commit(worker, attempt),
                 }
             }
-            let free = SLOTS - mine.len() as u32;
-            let new = bench.pull(worker, free, mine);
-            mine.extend(new.into_iter().map(|assignment| assignment.attempt));
+            let free = SLOTS - attempts.len() as u32;
+            let new = harness.pull(worker, free, attempts);
+            attempts.extend(new.into_iter().map(|assignment| assignment.attempt));
         }
     }
-    let took = busy() - before;
-    assert_eq!(bench.ended, [(job, Outcome::Done)]);
-    let status = bench.scheduler.job(job, bench.now).expect("remembered");
+    let elapsed = busy() - before;
+    assert_eq!(harness.ended, [(job, Outcome::Done)]);
+    let status = harness.scheduler.job(job, harness.now).expect("job is retained");
     assert_eq!(status.maps.counts.started + status.reduces.counts.started, 2 * u64::from(TASKS));
-    let rate = (2.0 * f64::from(TASKS) / took.as_secs_f64()) as u64;
+    let rate = (2.0 * f64::from(TASKS) / elapsed.as_secs_f64()) as u64;
     println!("{rate} tasks a second, {} MiB at most", peak_bytes() >> 20);
     assert!(rate >= TASKS_PER_SECOND, "{rate} tasks a second");
     assert!(peak_bytes() <= ALLOWED_BYTES, "{} bytes", peak_bytes());

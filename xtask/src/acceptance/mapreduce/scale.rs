@@ -6,5 +6,5 @@ use crate::acceptance::cargo_test::CargoTest;
 use crate::acceptance::{Context, Figures};
 
 pub(super) fn run(context: &Context) -> Result<Figures> {
-    CargoTest { package: "kontiki-schedule", name: "ten_thousand_by_ten_thousand" }.run(context)
+    CargoTest { package: "kontiki-schedule", name: "large_job_stays_within_memory" }.run(context)
 }
