@@ -66,9 +66,9 @@ fn is_better(line: &[u8], best: &[u8]) -> bool {
 }
 
 impl Combiner for Longest {
-    fn fold(&mut self, _key: &[u8], held: &mut Held<'_>, value: &[u8]) {
-        if is_better(value, held.bytes()) {
-            held.replace(value);
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
+        if is_better(value, accumulator.bytes()) {
+            accumulator.replace(value);
         }
     }
 }
@@ -126,7 +126,7 @@ fn jobs() -> Jobs {
 fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        ["worker", url, folder] => worker(url, Path::new(folder)),
+        ["worker", url, dir] => worker(url, Path::new(dir)),
         ["--coordinator", url, output, inputs @ ..] => by_coordinator(url, output, inputs),
         ["--processes", count, output, inputs @ ..] => in_processes(count.parse()?, output, inputs),
         [output, inputs @ ..] => in_threads(output, inputs),
@@ -178,7 +178,7 @@ fn by_coordinator(url: &str, output: &str, inputs: &[&str]) -> Result<(), Box<dy
 /// Runs the job with an in-process coordinator and `count` worker processes.
 fn in_processes(count: u32, output: &str, inputs: &[&str]) -> Result<(), Box<dyn Error>> {
     let runtime = Runtime::new()?;
-    let entered = runtime.enter();
+    let guard = runtime.enter();
     let coordinator = Coordinator::start(CoordinatorConfig {
         directory: None,
         listen: ([127, 0, 0, 1], 0).into(),
@@ -186,29 +186,29 @@ fn in_processes(count: u32, output: &str, inputs: &[&str]) -> Result<(), Box<dyn
         schedule: Config::default(),
         security: Security::default(),
     })?;
-    drop(entered);
+    drop(guard);
     let url = format!("http://{}", coordinator.address());
-    let folders = Path::new(output).join("_work");
+    let work_dir = Path::new(output).join("_work");
     let mut workers = Vec::new();
     for number in 1..=count {
-        let folder = folders.join(format!("worker-{number}"));
+        let dir = work_dir.join(format!("worker-{number}"));
         let mut command = Command::new(std::env::current_exe()?);
-        workers.push(command.args(["worker", &url]).arg(folder).spawn()?);
+        workers.push(command.args(["worker", &url]).arg(dir).spawn()?);
     }
-    let done = by_coordinator(&url, output, inputs);
+    let result = by_coordinator(&url, output, inputs);
     for mut worker in workers {
         // The job has ended, so the workers' map output is no longer needed.
         worker.kill()?;
         worker.wait()?;
     }
-    done
+    result
 }
 
 /// Runs a worker until the coordinator has been unreachable for ten seconds.
-fn worker(url: &str, folder: &Path) -> Result<(), Box<dyn Error>> {
+fn worker(url: &str, dir: &Path) -> Result<(), Box<dyn Error>> {
     let config = WorkerConfig {
         coordinator: url.to_owned(),
-        directory: folder.to_path_buf(),
+        directory: dir.to_path_buf(),
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: None,
         slots: 1,

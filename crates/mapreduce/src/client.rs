@@ -125,13 +125,14 @@ impl Client {
             token: random_u64()? | 1,
             payload: payload.into(),
         };
-        let begun = std::time::Instant::now();
+        let start = std::time::Instant::now();
         loop {
             let request = request.clone();
-            let submit = async |mut at: Coordinator| at.submit(request.clone()).await;
+            let submit =
+                async |mut coordinator: Coordinator| coordinator.submit(request.clone()).await;
             match self.call(CALL_TIMEOUT, submit).await {
                 Ok(job) => return Ok(job.job),
-                Err(ClientError::Unreachable { .. }) if begun.elapsed() < options.patience => {}
+                Err(ClientError::Unreachable { .. }) if start.elapsed() < options.patience => {}
                 Err(error) => return Err(error),
             }
             sleep(RETRY_DELAY).await;
@@ -145,7 +146,10 @@ impl Client {
     pub async fn wait(&self, job: u64, time: Duration) -> Result<JobStatus, ClientError> {
         let milliseconds = u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
         let request = WaitRequest { job, milliseconds };
-        self.call(WAIT_TIMEOUT, async |mut at: Coordinator| at.wait(request).await).await
+        self.call(WAIT_TIMEOUT, async |mut coordinator: Coordinator| {
+            coordinator.wait(request).await
+        })
+        .await
     }
 
     /// Submits a job and waits for it to end, tolerating coordinator restarts. Then removes the
@@ -163,21 +167,23 @@ impl Client {
         let fenced = run_blocking(move || fenced.fenced()).await;
         let description = &fenced.map_err(std::io::Error::other)??;
         let job = self.submit(description, options).await?;
-        let mut reached = std::time::Instant::now();
-        let ended = loop {
+        let mut last_contact = std::time::Instant::now();
+        let result = loop {
             match self.wait(job, Duration::from_secs(5)).await {
                 Ok(status) if status.state != 0 => break Ok(status),
-                Ok(_) => reached = std::time::Instant::now(),
-                Err(ClientError::Unreachable { .. }) if reached.elapsed() < options.patience => {
+                Ok(_) => last_contact = std::time::Instant::now(),
+                Err(ClientError::Unreachable { .. })
+                    if last_contact.elapsed() < options.patience =>
+                {
                     sleep(RETRY_DELAY).await;
                 }
                 Err(error) => break Err(error),
             }
         };
-        let is_done = ended.as_ref().is_ok_and(|status| status.state == JOB_DONE);
+        let is_done = result.as_ref().is_ok_and(|status| status.state == JOB_DONE);
         let (work, outputs) = (description.work(), description.outputs());
         let destination = description.destination();
-        let cleaned = run_blocking(move || {
+        let cleanup = run_blocking(move || {
             if let Some(work) = work {
                 // Best effort: leftovers are unused, and their name marks them as temporary.
                 let _ = std::fs::remove_dir_all(work);
@@ -190,8 +196,8 @@ impl Client {
                 }
             }
         });
-        let _ = cleaned.await;
-        ended
+        let _ = cleanup.await;
+        result
     }
 
     /// Cancels a job.
@@ -199,7 +205,10 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn cancel(&self, job: u64) -> Result<JobStatus, ClientError> {
-        self.call(CALL_TIMEOUT, async |mut at: Coordinator| at.cancel(JobId { job }).await).await
+        self.call(CALL_TIMEOUT, async |mut coordinator: Coordinator| {
+            coordinator.cancel(JobId { job }).await
+        })
+        .await
     }
 
     /// Returns the status of all jobs and workers as JSON.
@@ -215,7 +224,8 @@ impl Client {
     /// # Errors
     /// See [`ClientError`].
     pub async fn status_of(&self, job: u64) -> Result<String, ClientError> {
-        let status = async |mut at: Coordinator| at.status(StatusRequest { job }).await;
+        let status =
+            async |mut coordinator: Coordinator| coordinator.status(StatusRequest { job }).await;
         Ok(self.call(CALL_TIMEOUT, status).await?.json)
     }
 
@@ -226,7 +236,7 @@ impl Client {
     /// See [`ClientError`].
     pub async fn map_outputs(&self, job: u64) -> Result<MapOutputs, ClientError> {
         let request = MapOutputsRequest { job, since: 0 };
-        let outputs = async |mut at: Coordinator| at.map_outputs(request).await;
+        let outputs = async |mut coordinator: Coordinator| coordinator.map_outputs(request).await;
         let reply = self.call(CALL_TIMEOUT, outputs).await?;
         Ok(MapOutputs::new(PeerConnections::new(self.security.clone()), job, reply))
     }
@@ -234,24 +244,24 @@ impl Client {
     /// Tries each coordinator at most once, with the given timeout, until one responds.
     async fn call<T>(
         &self,
-        patience: Duration,
+        call_timeout: Duration,
         call: impl AsyncFn(Coordinator) -> Result<Response<T>, Status>,
     ) -> Result<T, ClientError> {
-        let mut left = self.coordinators.count();
+        let mut remaining = self.coordinators.count();
         loop {
             let current_index = self.coordinators.current_index();
-            let answer = timeout(patience, call(self.coordinators.current())).await;
-            let answer =
-                answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")));
-            let status = match answer {
-                Ok(answer) => return Ok(answer.into_inner()),
+            let response = timeout(call_timeout, call(self.coordinators.current())).await;
+            let response =
+                response.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")));
+            let status = match response {
+                Ok(response) => return Ok(response.into_inner()),
                 Err(status) => status,
             };
             self.coordinators.note_failure(current_index, status.code());
-            let why = self.transient(status)?;
-            left -= 1;
-            if left == 0 {
-                return Err(ClientError::Unreachable { url: self.url.clone(), why });
+            let reason = self.transient(status)?;
+            remaining -= 1;
+            if remaining == 0 {
+                return Err(ClientError::Unreachable { url: self.url.clone(), why: reason });
             }
         }
     }

@@ -107,8 +107,8 @@ pub enum TaskError {
     Cancelled,
 }
 
-fn near(place: &Option<RecordPlace>) -> String {
-    place.as_ref().map(|place| format!(" near {place}")).unwrap_or_default()
+fn near(location: &Option<RecordPlace>) -> String {
+    location.as_ref().map(|location| format!(" near {location}")).unwrap_or_default()
 }
 
 impl TaskError {

@@ -163,18 +163,18 @@ pub struct KeyRange {
 impl ListedKeys {
     /// Divides all keys into at most `ranges`, and at least one, roughly equal ranges.
     pub(crate) fn ranges(&self, ranges: u64) -> Vec<KeyRange> {
-        let known = self.cuts.len().saturating_sub(1) as u64;
-        let ranges = ranges.clamp(1, known.max(1));
-        let cut = |number: u64| {
-            let at = usize::try_from(number * known / ranges).unwrap_or(usize::MAX);
-            self.cuts.get(at).copied().unwrap_or(u64::MAX)
+        let available = self.cuts.len().saturating_sub(1) as u64;
+        let ranges = ranges.clamp(1, available.max(1));
+        let boundary = |number: u64| {
+            let index = usize::try_from(number * available / ranges).unwrap_or(usize::MAX);
+            self.cuts.get(index).copied().unwrap_or(u64::MAX)
         };
         let range = |number| KeyRange {
             address: self.address.clone(),
             view: self.view,
             index: self.index,
-            from: cut(number),
-            to: cut(number + 1),
+            from: boundary(number),
+            to: boundary(number + 1),
         };
         (0..ranges).map(range).collect()
     }

@@ -211,8 +211,8 @@ pub fn run_named(
         start: time::Instant::now(),
     };
     // Do not start more threads than there are tasks.
-    let useful = maps.max(job.reduces).max(1);
-    let workers = u64::from(job.workers.clamp(1, useful));
+    let max_tasks = maps.max(job.reduces).max(1);
+    let workers = u64::from(job.workers.clamp(1, max_tasks));
     thread::scope(|scope| {
         let runner = &runner;
         for worker in 2..=workers {
@@ -270,36 +270,36 @@ impl Runner<'_> {
     /// Runs attempts until the job has ended.
     fn work(&self, worker: WorkerId) {
         let mut sequence = 0;
-        let mut sign = || {
+        let mut heartbeat = || {
             sequence += 1;
             Sign { worker, life: EPOCH, sequence, running: Vec::new() }
         };
         let registration =
-            Registration { sign: sign(), address: String::new(), slots: 1, held: Vec::new() };
+            Registration { sign: heartbeat(), address: String::new(), slots: 1, held: Vec::new() };
         // The worker stays registered for the whole job, since its lease never expires.
         let _ = self.lock().scheduler.register(registration, self.now());
-        while let Some((assignment, stop)) = self.pull(&sign()) {
-            let of = assignment.attempt;
+        while let Some((assignment, stop)) = self.pull(&heartbeat()) {
+            let id = assignment.attempt;
             match assignment.work {
                 Work::Probe(ref records) => {
                     self.probe(worker, &assignment, records.clone(), stop);
                 }
-                Work::Run if of.task.phase == Phase::Map => self.map(worker, &assignment, stop),
+                Work::Run if id.task.phase == Phase::Map => self.map(worker, &assignment, stop),
                 Work::Run => self.reduce(worker, &assignment, stop),
             }
         }
     }
 
     /// Blocks until there is an attempt to run. Returns `None` once the job has ended.
-    fn pull(&self, sign: &Sign) -> Option<(Assignment, Arc<AtomicBool>)> {
+    fn pull(&self, heartbeat: &Sign) -> Option<(Assignment, Arc<AtomicBool>)> {
         let mut state = self.lock();
-        state.scheduler.pull(sign, 1, self.now()).ok()?;
+        state.scheduler.pull(heartbeat, 1, self.now()).ok()?;
         self.process_outputs(&mut state);
         loop {
             if state.ended.is_some() {
                 return None;
             }
-            if let Some(assignment) = state.assigned.remove(&sign.worker) {
+            if let Some(assignment) = state.assigned.remove(&heartbeat.worker) {
                 let stop = Arc::new(AtomicBool::new(false));
                 state.stops.insert(assignment.attempt.attempt, Arc::clone(&stop));
                 return Some((assignment, stop));
@@ -309,13 +309,13 @@ impl Runner<'_> {
     }
 
     /// Reports an attempt's result and blocks until the scheduler's verdict.
-    fn report(&self, worker: WorkerId, of: AttemptRef, report: Report) -> Verdict {
+    fn report(&self, worker: WorkerId, id: AttemptRef, report: Report) -> Verdict {
         let mut state = self.lock();
-        state.verdicts.remove(&of.attempt);
-        state.scheduler.report(worker, EPOCH, of, report, self.now());
+        state.verdicts.remove(&id.attempt);
+        state.scheduler.report(worker, EPOCH, id, report, self.now());
         self.process_outputs(&mut state);
         loop {
-            if let Some(verdict) = state.verdicts.remove(&of.attempt) {
+            if let Some(verdict) = state.verdicts.remove(&id.attempt) {
                 return verdict;
             }
             if state.ended.is_some() {
@@ -325,9 +325,9 @@ impl Runner<'_> {
         }
     }
 
-    fn failed(&self, worker: WorkerId, of: AttemptRef, error: &TaskError, cause: Cause) {
+    fn failed(&self, worker: WorkerId, id: AttemptRef, error: &TaskError, cause: Cause) {
         let failure = Failure { error: chain(error), cause };
-        self.report(worker, of, Report::Failed(failure));
+        self.report(worker, id, Report::Failed(failure));
     }
 
     fn attempt(&self, assignment: &Assignment) -> Attempt {
@@ -346,32 +346,32 @@ impl Runner<'_> {
     }
 
     fn map(&self, worker: WorkerId, assignment: &Assignment, stop: Arc<AtomicBool>) {
-        let of = assignment.attempt;
-        let Some(task) = self.job.maps.get(of.task.number as usize) else { return };
+        let id = assignment.attempt;
+        let Some(task) = self.job.maps.get(id.task.number as usize) else { return };
         let monitor = self.monitor(stop, true);
         match self.job.program.map(task, &self.attempt(assignment), &monitor) {
             Ok(output) if self.job.reduces == 0 => {
                 let file = output.file.clone();
-                if self.put_in_place(worker, of, &file, |state| {
-                    state.outputs.insert(of.attempt, output);
-                    state.accepted.insert(of.task.number, of.attempt);
+                if self.put_in_place(worker, id, &file, |state| {
+                    state.outputs.insert(id.attempt, output);
+                    state.accepted.insert(id.task.number, id.attempt);
                 }) {
                     self.progress.maps_done.fetch_add(1, Relaxed);
                 }
             }
             Ok(output) => {
                 let file = output.file.clone();
-                self.lock().outputs.insert(of.attempt, output);
-                match self.report(worker, of, Report::MapDone(Default::default())) {
+                self.lock().outputs.insert(id.attempt, output);
+                match self.report(worker, id, Report::MapDone(Default::default())) {
                     Verdict::Accepted => {
-                        let first = self.lock().accepted.insert(of.task.number, of.attempt);
+                        let previous = self.lock().accepted.insert(id.task.number, id.attempt);
                         // Do not count a re-executed map task twice.
-                        self.progress.maps_done.fetch_add(u64::from(first.is_none()), Relaxed);
+                        self.progress.maps_done.fetch_add(u64::from(previous.is_none()), Relaxed);
                     }
                     _ => remove(&file),
                 }
             }
-            Err(error) => self.failed(worker, of, &error, cause(&error)),
+            Err(error) => self.failed(worker, id, &error, cause(&error)),
         }
     }
 
@@ -382,44 +382,44 @@ impl Runner<'_> {
         records: std::ops::Range<u64>,
         stop: Arc<AtomicBool>,
     ) {
-        let of = assignment.attempt;
-        let Some(task) = self.job.maps.get(of.task.number as usize) else { return };
+        let id = assignment.attempt;
+        let Some(task) = self.job.maps.get(id.task.number as usize) else { return };
         let monitor = self.monitor(stop, false);
         match self.job.program.probe(task, records, &self.attempt(assignment), &monitor) {
             Ok(()) => {
-                self.report(worker, of, Report::ProbePassed);
+                self.report(worker, id, Report::ProbePassed);
             }
-            Err(error) => self.failed(worker, of, &error, cause(&error)),
+            Err(error) => self.failed(worker, id, &error, cause(&error)),
         }
     }
 
     fn reduce(&self, worker: WorkerId, assignment: &Assignment, stop: Arc<AtomicBool>) {
-        let of = assignment.attempt;
+        let id = assignment.attempt;
         let Some(attempts) = self.map_attempts() else { return };
         let paths = self.paths(&attempts);
-        let task = ReduceTask { number: of.task.number, maps: paths.len() as u32 };
+        let task = ReduceTask { number: id.task.number, maps: paths.len() as u32 };
         let monitor = self.monitor(stop, false);
         let attempt = self.attempt(assignment);
         let fetch = LocalFetch::new(paths);
-        let reduced = self.job.program.reduce(task, &fetch, &attempt, &monitor);
+        let result = self.job.program.reduce(task, &fetch, &attempt, &monitor);
         drop(fetch);
-        match reduced {
+        match result {
             Ok(output) => {
                 let file = output.file.clone();
-                if self.put_in_place(worker, of, &file, |state| {
-                    state.reduced.insert(of.task.number, output);
+                if self.put_in_place(worker, id, &file, |state| {
+                    state.reduced.insert(id.task.number, output);
                 }) {
                     self.progress.reduces_done.fetch_add(1, Relaxed);
                 }
             }
             Err(TaskError::Shuffle(error)) => {
                 let map = error.map();
-                let from = attempts.get(&map).copied().unwrap_or(of.attempt);
+                let from = attempts.get(&map).copied().unwrap_or(id.attempt);
                 let corrupt = matches!(error, ShuffleError::Damaged { .. });
                 let cause = Cause::Fetch { map, from, corrupt };
-                self.failed(worker, of, &TaskError::Shuffle(error), cause);
+                self.failed(worker, id, &TaskError::Shuffle(error), cause);
             }
-            Err(error) => self.failed(worker, of, &error, cause(&error)),
+            Err(error) => self.failed(worker, id, &error, cause(&error)),
         }
     }
 
@@ -440,34 +440,34 @@ impl Runner<'_> {
         (0..self.job.maps.len() as u32).map(file).collect()
     }
 
-    /// Commits an output file if the scheduler grants it, and calls `keep` to record it. Returns
+    /// Commits an output file if the scheduler grants it, and calls `record` to record it. Returns
     /// whether it was accepted as the task's output.
     fn put_in_place(
         &self,
         worker: WorkerId,
-        of: AttemptRef,
+        id: AttemptRef,
         file: &Path,
-        keep: impl FnOnce(&mut SharedState),
+        record: impl FnOnce(&mut SharedState),
     ) -> bool {
         let failed = |source| {
             remove(file);
             let error = TaskError::files("commit", file, source);
-            self.failed(worker, of, &error, Cause::Worker);
+            self.failed(worker, id, &error, Cause::Worker);
             false
         };
-        let prepared = match self.destination.prepare(file, of.task.number, self.names) {
+        let prepared = match self.destination.prepare(file, id.task.number, self.names) {
             Ok(prepared) => prepared,
             Err(error) => return failed(error),
         };
-        if self.report(worker, of, Report::Ready) != Verdict::Granted {
+        if self.report(worker, id, Report::Ready) != Verdict::Granted {
             remove(file);
             return false;
         }
         if let Err(error) = prepared.put_in_place() {
             return failed(error);
         }
-        keep(&mut self.lock());
-        self.report(worker, of, Report::Committed(Default::default())) == Verdict::Accepted
+        record(&mut self.lock());
+        self.report(worker, id, Report::Committed(Default::default())) == Verdict::Accepted
     }
 
     fn summary(self) -> Result<Summary, JobError> {
@@ -531,6 +531,6 @@ fn remove(file: &Path) {
 pub fn clear(work: &Path) -> io::Result<()> {
     match fs::remove_dir_all(work) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        done => done,
+        result => result,
     }
 }

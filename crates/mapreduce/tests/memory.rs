@@ -67,8 +67,8 @@ struct Cut;
 
 impl Mapper for Cut {
     fn map<E: Emit>(&mut self, record: Record<'_>, out: &mut E) -> Result<(), UserError> {
-        let at = record.bytes.iter().position(|byte| *byte == b' ').unwrap_or_default();
-        let (key, value) = record.bytes.split_at(at);
+        let index = record.bytes.iter().position(|byte| *byte == b' ').unwrap_or_default();
+        let (key, value) = record.bytes.split_at(index);
         out.emit(key, value);
         Ok(())
     }
@@ -115,15 +115,15 @@ impl Job for ByKey {
 }
 
 /// Runs one case and prints this process's peak memory.
-fn child(folder: &Path, case: &Case) {
+fn child(dir: &Path, case: &Case) {
     let (name, reduces, _) = *case;
-    let files = list(&[folder.join("in").to_str().unwrap()]).unwrap();
+    let files = list(&[dir.join("in").to_str().unwrap()]).unwrap();
     let program: Box<dyn Program> = match name {
         "many-keys-combined" => Box::new(Compiled(WordCount)),
         "one-key" => Box::new(Compiled(ByKey)),
         _ => Box::new(Compiled(Sort::new(sample(&files, reduces).unwrap()))),
     };
-    let (output, work) = (folder.join("out"), folder.join("work"));
+    let (output, work) = (dir.join("out"), dir.join("work"));
     fs::create_dir(&output).unwrap();
     fs::create_dir(&work).unwrap();
     let job = LocalJob {
@@ -146,11 +146,11 @@ fn child(folder: &Path, case: &Case) {
 
 /// Runs a case in a child process, and returns an error message if it fails.
 fn check(case: &Case) -> Result<String, String> {
-    let (name, reduces, make) = *case;
-    let folder = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let mut input = BufWriter::new(File::create(folder.path().join("in")).unwrap());
-    make(&mut input).and_then(|()| input.flush()).map_err(|error| error.to_string())?;
-    let child = Command::new(env::current_exe().unwrap()).arg(folder.path()).arg(name).output();
+    let (name, reduces, generate) = *case;
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
+    let mut input = BufWriter::new(File::create(dir.path().join("in")).unwrap());
+    generate(&mut input).and_then(|()| input.flush()).map_err(|error| error.to_string())?;
+    let child = Command::new(env::current_exe().unwrap()).arg(dir.path()).arg(name).output();
     let child = child.map_err(|error| error.to_string())?;
     if !child.status.success() {
         return Err(format!("{name}: {}", String::from_utf8_lossy(&child.stderr)));
@@ -164,7 +164,7 @@ fn check(case: &Case) -> Result<String, String> {
     if name != "many-keys-combined" && lines != shuffled {
         return Err(format!("{name}: {lines} lines, {shuffled} pairs"));
     }
-    let count = |reduce| fs::read(folder.path().join(format!("out/mr-out-{reduce}"))).unwrap();
+    let count = |reduce| fs::read(dir.path().join(format!("out/mr-out-{reduce}"))).unwrap();
     let output: usize = (0..reduces)
         .map(|reduce| count(reduce).iter().filter(|byte| **byte == b'\n').count())
         .sum();
@@ -176,10 +176,10 @@ fn check(case: &Case) -> Result<String, String> {
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = env::args().skip(1).collect();
-    if let [folder, name] = arguments.as_slice()
+    if let [dir, name] = arguments.as_slice()
         && let Some(case) = CASES.iter().find(|case| case.0 == name)
     {
-        child(Path::new(folder), case);
+        child(Path::new(dir), case);
         return ExitCode::SUCCESS;
     }
     let mut code = ExitCode::SUCCESS;

@@ -11,9 +11,10 @@ pub struct Held<'a> {
 }
 
 impl<'a> Held<'a> {
-    /// Wraps the first `length` bytes of `room`. The value moves to `grown` if it outgrows `room`.
-    pub(crate) fn new(room: &'a mut [u8], length: usize, grown: &'a mut Vec<u8>) -> Held<'a> {
-        Held { length: length.min(room.len()), room, grown, is_grown: false }
+    /// Wraps the first `length` bytes of `space`. The value moves to `overflow` if it outgrows
+    /// `space`.
+    pub(crate) fn new(space: &'a mut [u8], length: usize, overflow: &'a mut Vec<u8>) -> Held<'a> {
+        Held { length: length.min(space.len()), room: space, grown: overflow, is_grown: false }
     }
 
     /// Returns the value.
@@ -35,9 +36,9 @@ impl<'a> Held<'a> {
     /// Replaces the value.
     pub fn replace(&mut self, value: &[u8]) {
         if !self.is_grown
-            && let Some(room) = self.room.get_mut(..value.len())
+            && let Some(space) = self.room.get_mut(..value.len())
         {
-            room.copy_from_slice(value);
+            space.copy_from_slice(value);
             self.length = value.len();
             return;
         }
@@ -50,8 +51,8 @@ impl<'a> Held<'a> {
     pub fn append(&mut self, bytes: &[u8]) {
         if !self.is_grown {
             let end = self.length + bytes.len();
-            if let Some(room) = self.room.get_mut(self.length..end) {
-                room.copy_from_slice(bytes);
+            if let Some(space) = self.room.get_mut(self.length..end) {
+                space.copy_from_slice(bytes);
                 self.length = end;
                 return;
             }
@@ -75,27 +76,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_grows_out_of_its_room_and_keeps_its_bytes() {
-        let (mut room, mut grown) = (*b"ab....", Vec::new());
-        let mut held = Held::new(&mut room, 2, &mut grown);
-        held.append(b"cd");
-        assert_eq!((held.bytes(), held.length_in_room()), (&b"abcd"[..], Some(4)));
-        held.append(b"efg");
-        assert_eq!((held.bytes(), held.length_in_room()), (&b"abcdefg"[..], None));
-        held.bytes_mut()[0] = b'A';
-        held.append(b"h");
-        assert_eq!(held.bytes(), b"Abcdefgh");
-        held.replace(b"x");
-        assert_eq!(held.bytes(), b"x");
+    fn overflowing_value_keeps_its_bytes() {
+        let (mut space, mut overflow) = (*b"ab....", Vec::new());
+        let mut accumulator = Held::new(&mut space, 2, &mut overflow);
+        accumulator.append(b"cd");
+        assert_eq!((accumulator.bytes(), accumulator.length_in_room()), (&b"abcd"[..], Some(4)));
+        accumulator.append(b"efg");
+        assert_eq!((accumulator.bytes(), accumulator.length_in_room()), (&b"abcdefg"[..], None));
+        accumulator.bytes_mut()[0] = b'A';
+        accumulator.append(b"h");
+        assert_eq!(accumulator.bytes(), b"Abcdefgh");
+        accumulator.replace(b"x");
+        assert_eq!(accumulator.bytes(), b"x");
     }
 
     #[test]
-    fn a_replacement_that_fits_stays_in_the_room() {
-        let (mut room, mut grown) = (*b"ab..", Vec::new());
-        let mut held = Held::new(&mut room, 2, &mut grown);
-        held.replace(b"wxyz");
-        assert_eq!((held.bytes(), held.length_in_room()), (&b"wxyz"[..], Some(4)));
-        held.replace(b"");
-        assert_eq!((held.bytes(), held.length_in_room()), (&b""[..], Some(0)));
+    fn replacement_that_fits_stays_in_place() {
+        let (mut space, mut overflow) = (*b"ab..", Vec::new());
+        let mut accumulator = Held::new(&mut space, 2, &mut overflow);
+        accumulator.replace(b"wxyz");
+        assert_eq!((accumulator.bytes(), accumulator.length_in_room()), (&b"wxyz"[..], Some(4)));
+        accumulator.replace(b"");
+        assert_eq!((accumulator.bytes(), accumulator.length_in_room()), (&b""[..], Some(0)));
     }
 }

@@ -11,8 +11,8 @@ pub struct Counters(BTreeMap<String, BTreeMap<String, i64>>);
 impl Counters {
     /// Adds `amount` to a counter, saturating on overflow.
     pub fn add(&mut self, group: &str, name: &str, amount: i64) {
-        let known = self.0.get_mut(group).and_then(|names| names.get_mut(name));
-        if let Some(sum) = known {
+        let existing = self.0.get_mut(group).and_then(|names| names.get_mut(name));
+        if let Some(sum) = existing {
             *sum = sum.saturating_add(amount);
         } else {
             self.0.entry(group.to_owned()).or_default().insert(name.to_owned(), amount);
@@ -44,17 +44,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_of_attempts_add_up() {
-        let mut one = Counters::default();
-        one.add("words", "long", 2);
-        one.add("words", "long", i64::MAX);
-        let mut two = Counters::default();
-        two.add("words", "short", -1);
-        one.add_all(&two);
+    fn counters_add_up() {
+        let mut total = Counters::default();
+        total.add("words", "long", 2);
+        total.add("words", "long", i64::MAX);
+        let mut other = Counters::default();
+        other.add("words", "short", -1);
+        total.add_all(&other);
         assert_eq!(
-            one.iter().collect::<Vec<_>>(),
+            total.iter().collect::<Vec<_>>(),
             [("words", "long", i64::MAX), ("words", "short", -1)]
         );
-        assert_eq!((one.get("words", "short"), one.get("x", "y")), (-1, 0));
+        assert_eq!((total.get("words", "short"), total.get("x", "y")), (-1, 0));
     }
 }

@@ -29,7 +29,7 @@ impl Partition for HashPartition {
 pub enum NoCombiner {}
 
 impl Combiner for NoCombiner {
-    fn fold(&mut self, _key: &[u8], _held: &mut Held<'_>, _value: &[u8]) {
+    fn fold(&mut self, _key: &[u8], _accumulator: &mut Held<'_>, _value: &[u8]) {
         match *self {}
     }
 }
@@ -61,10 +61,10 @@ mod tests {
 
     /// The expected hashes come from Go's `fnv.New32a`, which the lab's `ihash` uses.
     #[test]
-    fn keys_go_where_the_lab_sends_them() {
+    fn hash_partition_matches_lab() {
         for (key, hash) in [("", 0x811c_9dc5_u32), ("a", 0xe40c_292c), ("foobar", 0xbf9c_f968)] {
-            let expect = (hash & 0x7fff_ffff) % 10;
-            assert_eq!(HashPartition.reduce_of(key.as_bytes(), 10), expect, "{key}");
+            let expected = (hash & 0x7fff_ffff) % 10;
+            assert_eq!(HashPartition.reduce_of(key.as_bytes(), 10), expected, "{key}");
         }
     }
 }

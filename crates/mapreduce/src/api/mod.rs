@@ -92,7 +92,7 @@ pub(crate) fn records<'a, M: Mapper + ?Sized>(mapper: &M, batch: &Batch<'a>) -> 
 pub trait Combiner: Send {
     /// Folds `value` into the accumulator for `key`. The accumulator starts as the key's first
     /// value.
-    fn fold(&mut self, key: &[u8], held: &mut Held<'_>, value: &[u8]);
+    fn fold(&mut self, key: &[u8], accumulator: &mut Held<'_>, value: &[u8]);
 }
 
 /// A reducer, which turns a key and its values into output. One instance processes all keys of an

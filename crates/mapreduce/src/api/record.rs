@@ -55,8 +55,8 @@ impl<'a> Batch<'a> {
 
     /// Returns whether [`Batch::records`] and [`Batch::raw_records`] yield the same lines.
     pub(crate) fn is_plain(&self) -> bool {
-        let is_marked = self.offset == 0 && self.bytes.starts_with(BYTE_ORDER_MARK);
-        !is_marked && memchr(b'\r', self.bytes).is_none() || is_store(self.source.name)
+        let has_bom = self.offset == 0 && self.bytes.starts_with(BYTE_ORDER_MARK);
+        !has_bom && memchr(b'\r', self.bytes).is_none() || is_store(self.source.name)
     }
 }
 
@@ -103,23 +103,24 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_cut_at_newlines_only() {
+    fn splits_lines_at_newlines_only() {
         assert_eq!(lines(b""), []);
         assert_eq!(lines(b"\n"), [(10, &b""[..])]);
         assert_eq!(lines(b"a\rb\r\n\nb"), [(10, &b"a\rb"[..]), (15, b""), (16, b"b")]);
     }
 
     #[test]
-    fn marks_and_carriage_returns_are_no_text() {
+    fn text_records_strip_bom_and_cr() {
         let batch = |name: &'static [u8], offset| {
             let source = Source { name, number: 0, task: 0 };
             Batch { bytes: b"\xef\xbb\xbfa\r\nb\r", source, offset }
         };
-        let of = |records: Records<'static>| records.map(|one| one.bytes).collect::<Vec<_>>();
-        assert_eq!(of(batch(b"f", 0).records()), [&b"a"[..], b"b"]);
-        assert_eq!(of(batch(b"f", 7).records()), [&b"\xef\xbb\xbfa"[..], b"b"]);
+        let lines_of =
+            |records: Records<'static>| records.map(|record| record.bytes).collect::<Vec<_>>();
+        assert_eq!(lines_of(batch(b"f", 0).records()), [&b"a"[..], b"b"]);
+        assert_eq!(lines_of(batch(b"f", 7).records()), [&b"\xef\xbb\xbfa"[..], b"b"]);
         let raw = [&b"\xef\xbb\xbfa\r"[..], b"b\r"];
-        assert_eq!(of(batch(b"f", 0).raw_records()), raw);
-        assert_eq!(of(batch(b"kontiki://h:1/a", 0).records()), raw);
+        assert_eq!(lines_of(batch(b"f", 0).raw_records()), raw);
+        assert_eq!(lines_of(batch(b"kontiki://h:1/a", 0).records()), raw);
     }
 }

@@ -33,10 +33,10 @@ impl Lines {
     fn emit<E: Emit>(record: Record<'_>, out: &mut E) {
         let mut key = [0; 16];
         // Big-endian, so that byte order equals numeric order.
-        let place = (u128::from(record.source.task) << 96)
+        let position = (u128::from(record.source.task) << 96)
             | (u128::from(record.source.number) << 64)
             | u128::from(record.offset);
-        key.copy_from_slice(&place.to_be_bytes());
+        key.copy_from_slice(&position.to_be_bytes());
         out.emit(&key, record.bytes);
     }
 }
@@ -58,18 +58,18 @@ impl Mapper for Lines {
             // No line can match, but a search over the whole batch could match across lines.
             return Ok(());
         }
-        let mut from = 0;
-        while let Some(rest) = batch.bytes.get(from..).filter(|rest| !rest.is_empty())
+        let mut search_start = 0;
+        while let Some(rest) = batch.bytes.get(search_start..).filter(|rest| !rest.is_empty())
             && let Some(hit) = self.finder.find(rest)
         {
             let (before, after) = rest.split_at_checked(hit).unwrap_or_default();
-            let start = from + memrchr(b'\n', before).map_or(0, |newline| newline + 1);
-            let end = from + hit + memchr(b'\n', after).unwrap_or(after.len());
+            let start = search_start + memrchr(b'\n', before).map_or(0, |newline| newline + 1);
+            let end = search_start + hit + memchr(b'\n', after).unwrap_or(after.len());
             // An empty pattern also matches after the last newline, where there is no line.
             let bytes = batch.bytes.get(start..end).unwrap_or_default();
             let offset = batch.offset + start as u64;
             Lines::emit(Record { bytes, source: batch.source, offset }, out);
-            from = end + 1;
+            search_start = end + 1;
         }
         Ok(())
     }

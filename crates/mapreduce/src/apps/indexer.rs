@@ -65,11 +65,11 @@ fn names(list: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 impl Combiner for Names {
     #[inline(always)]
-    fn fold(&mut self, _key: &[u8], held: &mut Held<'_>, value: &[u8]) {
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
         // A task reads its files in sequence, so it is enough to compare with the last name. Any
         // remaining duplicates are harmless, because the reducer removes them.
-        if !held.bytes().ends_with(value) {
-            held.append(value);
+        if !accumulator.bytes().ends_with(value) {
+            accumulator.append(value);
         }
     }
 }
@@ -81,18 +81,18 @@ impl Reducer for Names {
         values: &mut Values<'_>,
         out: &mut Output<'_>,
     ) -> Result<(), TaskError> {
-        let mut all: BTreeSet<Vec<u8>> = BTreeSet::new();
+        let mut file_names: BTreeSet<Vec<u8>> = BTreeSet::new();
         while let Some(list) = values.next()? {
             for name in names(list) {
-                if !all.contains(name) {
-                    all.insert(name.to_vec());
+                if !file_names.contains(name) {
+                    file_names.insert(name.to_vec());
                 }
             }
         }
         out.write(key)?;
-        out.write(format!(" {} ", all.len()).as_bytes())?;
-        for (at, name) in all.iter().enumerate() {
-            if at > 0 {
+        out.write(format!(" {} ", file_names.len()).as_bytes())?;
+        for (index, name) in file_names.iter().enumerate() {
+            if index > 0 {
                 out.write(b",")?;
             }
             out.write(name)?;

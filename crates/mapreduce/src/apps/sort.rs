@@ -19,8 +19,8 @@ pub struct Sort {
 impl Sort {
     /// Creates a job with the given ascending partition boundaries: the first key of every range
     /// except the first.
-    pub fn new(borders: Vec<Vec<u8>>) -> Sort {
-        Sort { borders }
+    pub fn new(boundaries: Vec<Vec<u8>>) -> Sort {
+        Sort { borders: boundaries }
     }
 }
 
@@ -48,7 +48,7 @@ pub struct RangePartition {
 
 impl Partition for RangePartition {
     fn reduce_of(&self, key: &[u8], reduces: u32) -> u32 {
-        let range = self.borders.partition_point(|border| border.as_slice() <= key);
+        let range = self.borders.partition_point(|boundary| boundary.as_slice() <= key);
         u32::try_from(range).unwrap_or(u32::MAX).min(reduces.saturating_sub(1))
     }
 }
@@ -118,10 +118,10 @@ pub fn sample(files: &[InputFile], reduces: u32) -> Result<Vec<Vec<u8>>, TaskErr
     for file in files {
         if let Some(keys) = &file.keys {
             let per_point = SAMPLES_MAX / SAMPLE_POINTS as usize;
-            let found = sample_lines(&file.name, keys, SAMPLE_POINTS, per_point);
+            let samples = sample_lines(&file.name, keys, SAMPLE_POINTS, per_point);
             let path = || String::from_utf8_lossy(&file.name).into_owned();
-            let found = found.map_err(|source| TaskError::Input { path: path(), source })?;
-            found.iter().for_each(|line| add(line, &mut lines));
+            let samples = samples.map_err(|source| TaskError::Input { path: path(), source })?;
+            samples.iter().for_each(|line| add(line, &mut lines));
         } else if file.codec == Codec::Plain {
             sample_plain(file, (total / SAMPLE_POINTS).max(SAMPLE_BYTES as u64), &mut lines)?;
         } else {
@@ -130,10 +130,10 @@ pub fn sample(files: &[InputFile], reduces: u32) -> Result<Vec<Vec<u8>>, TaskErr
     }
     lines.sort_unstable();
     let ranges = reduces.max(1) as usize;
-    let mut borders: Vec<Vec<u8>> =
+    let mut boundaries: Vec<Vec<u8>> =
         (1..ranges).filter_map(|range| lines.get(lines.len() * range / ranges).cloned()).collect();
-    borders.dedup();
-    Ok(borders)
+    boundaries.dedup();
+    Ok(boundaries)
 }
 
 fn add(line: &[u8], lines: &mut Vec<Vec<u8>>) {
@@ -148,19 +148,21 @@ fn sample_plain(file: &InputFile, step: u64, lines: &mut Vec<Vec<u8>>) -> Result
         path: String::from_utf8_lossy(&file.name).into_owned(),
         source,
     };
-    let (opened, _) = InputSource::open_for(&file.name, SAMPLE_BYTES as u64).map_err(failed)?;
+    let (input, _) = InputSource::open_for(&file.name, SAMPLE_BYTES as u64).map_err(failed)?;
     let mut buffer = vec![0; SAMPLE_BYTES];
-    let mut at = 0;
-    while at < file.bytes {
-        let read = opened.read_at(&mut buffer, at).map_err(failed)?;
-        let piece = buffer.get(..read).unwrap_or_default();
+    let mut offset = 0;
+    while offset < file.bytes {
+        let read = input.read_at(&mut buffer, offset).map_err(failed)?;
+        let chunk = buffer.get(..read).unwrap_or_default();
         // Skip the partial lines at both ends of the buffer.
-        let skip = usize::from(at > 0);
-        let whole = piece.split(|byte| *byte == b'\n').skip(skip);
-        let count = piece.iter().filter(|byte| **byte == b'\n').count();
+        let skip = usize::from(offset > 0);
+        let whole_lines = chunk.split(|byte| *byte == b'\n').skip(skip);
+        let count = chunk.iter().filter(|byte| **byte == b'\n').count();
         let per_point = SAMPLES_MAX / SAMPLE_POINTS as usize;
-        whole.take(count.saturating_sub(skip).min(per_point)).for_each(|line| add(line, lines));
-        at += step;
+        whole_lines
+            .take(count.saturating_sub(skip).min(per_point))
+            .for_each(|line| add(line, lines));
+        offset += step;
     }
     Ok(())
 }

@@ -15,9 +15,9 @@ pub struct Top {
 }
 
 impl Top {
-    /// Creates a job that finds the `most` most frequent words. Ties are broken by byte order.
-    pub fn new(most: usize) -> Top {
-        Top { most }
+    /// Creates a job that finds the `limit` most frequent words. Ties are broken by byte order.
+    pub fn new(limit: usize) -> Top {
+        Top { most: limit }
     }
 }
 
@@ -36,10 +36,9 @@ impl Reducer for Best {
         _out: &mut Output<'_>,
     ) -> Result<(), TaskError> {
         let total = sum(values)?;
-        let is_better = self
-            .heap
-            .peek()
-            .is_none_or(|(Reverse(least), word)| (Reverse(total), key) < (Reverse(*least), word));
+        let is_better = self.heap.peek().is_none_or(|(Reverse(min_count), word)| {
+            (Reverse(total), key) < (Reverse(*min_count), word)
+        });
         if self.heap.len() < self.most || is_better {
             self.heap.push((Reverse(total), key.to_vec()));
             if self.heap.len() > self.most {

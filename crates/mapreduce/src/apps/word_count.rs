@@ -35,13 +35,13 @@ impl Mapper for Words {
 
 impl Combiner for Sum {
     #[inline(always)]
-    fn fold(&mut self, _key: &[u8], held: &mut Held<'_>, value: &[u8]) {
-        let (Some(sum), Some(more)) =
-            (held.bytes_mut().first_chunk_mut::<8>(), value.first_chunk::<8>())
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
+        let (Some(sum), Some(addend)) =
+            (accumulator.bytes_mut().first_chunk_mut::<8>(), value.first_chunk::<8>())
         else {
             return;
         };
-        let total = u64::from_le_bytes(*sum).saturating_add(u64::from_le_bytes(*more));
+        let total = u64::from_le_bytes(*sum).saturating_add(u64::from_le_bytes(*addend));
         *sum = total.to_le_bytes();
     }
 }

@@ -57,12 +57,12 @@ impl CoreHandle {
         &self,
         call: impl FnOnce(&mut Core, Instant) -> T + Send + 'static,
     ) -> Result<T, CallError> {
-        let (sender, answer) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         self.send(move |core, now| {
             // The caller may have been cancelled.
             let _ = sender.send(call(core, now));
         })?;
-        answer.await.map_err(|_| CallError::Ended)
+        receiver.await.map_err(|_| CallError::Ended)
     }
 
     /// Queues `call` on the scheduler thread without waiting.
@@ -85,7 +85,7 @@ pub(super) fn start(
     history: Option<PathBuf>,
 ) -> std::io::Result<(CoreHandle, oneshot::Receiver<JournalError>)> {
     let (sender, calls) = sync_channel(QUEUE);
-    let (failed, failure) = oneshot::channel();
+    let (failure_sender, failure) = oneshot::channel();
     let core = Core {
         scheduler,
         journal,
@@ -99,7 +99,7 @@ pub(super) fn start(
     };
     spawn_thread("coordinator".into(), move || {
         if let Err(error) = core.run(&calls) {
-            let _ = failed.send(error);
+            let _ = failure_sender.send(error);
         }
     })?;
     Ok((CoreHandle(sender), failure))
@@ -149,8 +149,8 @@ impl Core {
                     self.scheduler.persisted(receipt);
                 }
                 Output::Submitted { job } => {
-                    for waiting in self.submits.remove(&job).unwrap_or_default() {
-                        let _ = waiting.send(job);
+                    for waiter in self.submits.remove(&job).unwrap_or_default() {
+                        let _ = waiter.send(job);
                     }
                 }
                 Output::Assign { worker, pull, assignments } => {
@@ -158,14 +158,14 @@ impl Core {
                     // If the pull has timed out, the worker gets the assignments with its next
                     // pull.
                     if self.pulls.get(&worker).is_some_and(|(_, latest, _)| *latest == pull)
-                        && let Some((_, _, waiting)) = self.pulls.remove(&worker)
+                        && let Some((_, _, waiter)) = self.pulls.remove(&worker)
                     {
-                        let _ = waiting.send(assignments);
+                        let _ = waiter.send(assignments);
                     }
                 }
                 Output::Verdict { worker, attempt, verdict } => {
-                    for waiting in self.verdicts.remove(&(worker, attempt)).unwrap_or_default() {
-                        let _ = waiting.send(verdict);
+                    for waiter in self.verdicts.remove(&(worker, attempt)).unwrap_or_default() {
+                        let _ = waiter.send(verdict);
                     }
                 }
                 // The worker learns of the cancellation from its next heartbeat reply.
@@ -173,8 +173,8 @@ impl Core {
                 Output::Ended { job, .. } => {
                     self.timeline.job_ended(job, at);
                     self.write_history(job, at);
-                    for waiting in self.waits.remove(&job).unwrap_or_default() {
-                        let _ = waiting.send(());
+                    for waiter in self.waits.remove(&job).unwrap_or_default() {
+                        let _ = waiter.send(());
                     }
                 }
             }
@@ -191,16 +191,16 @@ impl Core {
 
     /// Writes the final status of an ended job to the history directory.
     fn write_history(&self, job: JobId, now: Instant) {
-        let Some((folder, status)) = self.history.as_ref().zip(self.job(job, now)) else {
+        let Some((dir, status)) = self.history.as_ref().zip(self.job(job, now)) else {
             return;
         };
         let name = format!("{job}.json");
-        if folder.join(&name).exists() {
+        if dir.join(&name).exists() {
             // The file was written before a restart and has more detail, so keep it.
             return;
         }
         let text = status.to_string();
-        if let Err(error) = replace_file(&RealDisk, folder, &name, text.as_bytes()) {
+        if let Err(error) = replace_file(&RealDisk, dir, &name, text.as_bytes()) {
             tracing::warn!(%error, %job, "cannot write job history");
         }
     }
@@ -210,22 +210,22 @@ impl Core {
         self.stopped = true;
     }
 
-    /// Registers `waiting` to receive the assignments for `pull`.
+    /// Registers `waiter` to receive the assignments for `pull`.
     pub(super) fn await_work(
         &mut self,
         worker: WorkerId,
-        life: WorkerEpoch,
+        epoch: WorkerEpoch,
         pull: u64,
-        waiting: oneshot::Sender<Vec<Assignment>>,
+        waiter: oneshot::Sender<Vec<Assignment>>,
     ) {
-        self.pulls.insert(worker, (life, pull, waiting));
+        self.pulls.insert(worker, (epoch, pull, waiter));
     }
 
     /// Withdraws a pull whose caller is gone. The worker epoch must match too, because a pull from
     /// an earlier epoch may have the same sequence number as the pending one.
-    pub(super) fn withdraw(&mut self, worker: WorkerId, life: WorkerEpoch, pull: u64) {
+    pub(super) fn withdraw(&mut self, worker: WorkerId, epoch: WorkerEpoch, pull: u64) {
         let latest = self.pulls.get(&worker);
-        if latest.is_some_and(|(of, latest, _)| (*of, *latest) == (life, pull)) {
+        if latest.is_some_and(|(pull_epoch, latest, _)| (*pull_epoch, *latest) == (epoch, pull)) {
             self.pulls.remove(&worker);
             self.scheduler.withdraw(worker, pull);
         }
@@ -235,20 +235,20 @@ impl Core {
         &mut self,
         worker: WorkerId,
         attempt: AttemptRef,
-        waiting: oneshot::Sender<Verdict>,
+        waiter: oneshot::Sender<Verdict>,
     ) {
-        let all = self.verdicts.entry((worker, attempt)).or_default();
-        all.retain(|earlier| !earlier.is_closed());
-        all.push(waiting);
+        let waiters = self.verdicts.entry((worker, attempt)).or_default();
+        waiters.retain(|earlier| !earlier.is_closed());
+        waiters.push(waiter);
     }
 
-    pub(super) fn await_submitted(&mut self, job: JobId, waiting: oneshot::Sender<JobId>) {
-        self.submits.entry(job).or_default().push(waiting);
+    pub(super) fn await_submitted(&mut self, job: JobId, waiter: oneshot::Sender<JobId>) {
+        self.submits.entry(job).or_default().push(waiter);
     }
 
-    pub(super) fn await_end(&mut self, job: JobId, waiting: oneshot::Sender<()>) {
-        let all = self.waits.entry(job).or_default();
-        all.retain(|earlier| !earlier.is_closed());
-        all.push(waiting);
+    pub(super) fn await_end(&mut self, job: JobId, waiter: oneshot::Sender<()>) {
+        let waiters = self.waits.entry(job).or_default();
+        waiters.retain(|earlier| !earlier.is_closed());
+        waiters.push(waiter);
     }
 }

@@ -39,29 +39,29 @@ pub(super) async fn serve(listener: TcpListener, core: CoreHandle, history: Opti
 }
 
 async fn fetch_status(pages: &Pages) -> Result<Value, Response> {
-    let all = pages.core.call(|core, now| status::all(&core.scheduler, now)).await;
-    all.map_err(|_| StatusCode::SERVICE_UNAVAILABLE.into_response())
+    let status = pages.core.call(|core, now| status::all(&core.scheduler, now)).await;
+    status.map_err(|_| StatusCode::SERVICE_UNAVAILABLE.into_response())
 }
 
 async fn page(State(pages): State<Pages>) -> Response {
     match fetch_status(&pages).await {
-        Ok(all) => Html(pages::all(&all)).into_response(),
+        Ok(status) => Html(pages::all(&status)).into_response(),
         Err(response) => response,
     }
 }
 
 async fn json(State(pages): State<Pages>) -> Response {
     match fetch_status(&pages).await {
-        Ok(all) => axum::Json(all).into_response(),
+        Ok(status) => axum::Json(status).into_response(),
         Err(response) => response,
     }
 }
 
 async fn metrics(State(pages): State<Pages>) -> Response {
     let text = pages.core.call(|core, now| status::metrics(&core.scheduler, now)).await;
-    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     match text {
-        Ok(text) => ([(header::CONTENT_TYPE, kind)], text).into_response(),
+        Ok(text) => ([(header::CONTENT_TYPE, content_type)], text).into_response(),
         Err(_) => StatusCode::SERVICE_UNAVAILABLE.into_response(),
     }
 }
@@ -69,14 +69,14 @@ async fn metrics(State(pages): State<Pages>) -> Response {
 /// Serves a job's page, falling back to the history file if the scheduler no longer has the job.
 async fn job(State(pages): State<Pages>, Path(job): Path<String>) -> Response {
     let Ok(id) = job.parse::<JobId>() else { return StatusCode::NOT_FOUND.into_response() };
-    let known = match pages.core.call(move |core, now| core.job(id, now)).await {
-        Ok(known) => known,
+    let live_status = match pages.core.call(move |core, now| core.job(id, now)).await {
+        Ok(live_status) => live_status,
         Err(_) => return StatusCode::SERVICE_UNAVAILABLE.into_response(),
     };
-    let before = async || serde_json::from_slice(&read_history(&pages, &job).await?).ok();
-    let job = match known {
+    let from_history = async || serde_json::from_slice(&read_history(&pages, &job).await?).ok();
+    let job = match live_status {
         Some(job) => Some(job),
-        None => before().await,
+        None => from_history().await,
     };
     match job {
         Some(job) => Html(pages::job(&job)).into_response(),

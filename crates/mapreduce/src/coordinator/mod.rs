@@ -97,23 +97,23 @@ impl Coordinator {
     /// See [`CoordinatorError`].
     pub fn start(config: CoordinatorConfig) -> Result<Self, CoordinatorError> {
         let CoordinatorConfig { directory, schedule, .. } = config.clone();
-        let front = Listeners::open(config)?;
+        let listeners = Listeners::open(config)?;
         let Some(directory) = directory else {
             let seed = random_u64().map_err(CoordinatorError::Start)?;
             let scheduler = Scheduler::new(schedule, seed, now());
-            return front.lead(scheduler, AnyJournal::None(NoJournal));
+            return listeners.lead(scheduler, AnyJournal::None(NoJournal));
         };
         let (mut journal, records) = DiskJournal::open(&directory)?;
         let scheduler = recover(schedule, records, &directory.display().to_string())?;
         journal.replace(&scheduler.checkpoint())?;
-        front.lead(scheduler, AnyJournal::Disk(Box::new(journal)))
+        listeners.lead(scheduler, AnyJournal::Disk(Box::new(journal)))
     }
 
     /// Starts a coordinator whose journal is in a store, at `kontiki://HOST:PORT/PREFIX`.
     ///
     /// While another coordinator owns the journal, this one is a standby. It takes over once the
     /// leader has not renewed for the leader's own takeover interval. `takeover` is the interval
-    /// that applies once this coordinator leads. `stands_by` is called with this coordinator's
+    /// that applies once this coordinator leads. `on_standby` is called with this coordinator's
     /// address and the leader's whenever the leader changes.
     ///
     /// # Errors
@@ -125,18 +125,18 @@ impl Coordinator {
         config: CoordinatorConfig,
         url: &[u8],
         takeover: Duration,
-        mut stands_by: impl FnMut(SocketAddr, &str),
+        mut on_standby: impl FnMut(SocketAddr, &str),
     ) -> Result<Self, CoordinatorError> {
         let schedule = config.schedule.clone();
-        let front = Listeners::open(config)?;
-        let address = front.address;
-        let on_leader = |other: &str| stands_by(address, other);
+        let listeners = Listeners::open(config)?;
+        let address = listeners.address;
+        let on_leader = |leader: &str| on_standby(address, leader);
         let mut journal =
             StoreJournal::take(url, &address.to_string(), takeover, on_leader).await?;
         let records = journal.records().await?;
         let scheduler = recover(schedule, records, &String::from_utf8_lossy(url))?;
         journal.replace(&scheduler.checkpoint()).await?;
-        front.lead(scheduler, AnyJournal::Store(Box::new(journal)))
+        listeners.lead(scheduler, AnyJournal::Store(Box::new(journal)))
     }
 
     /// Returns the gRPC address for workers and clients.
@@ -194,9 +194,11 @@ impl Listeners {
         let listener = listen(config.listen)?;
         let address = listener.local_addr().map_err(CoordinatorError::Start)?;
         let http = config.http.map(listen).transpose()?.map(from_std).transpose()?;
-        let own =
-            config.directory.iter().flat_map(|at| ["journal", "history"].map(|name| at.join(name)));
-        for path in own {
+        let subdirs = config
+            .directory
+            .iter()
+            .flat_map(|dir| ["journal", "history"].map(|name| dir.join(name)));
+        for path in subdirs {
             if let Err(error) = RealDisk.revoke_world_access(&path) {
                 let path = path.display();
                 tracing::warn!(%error, %path, "cannot revoke the world's access to a directory");
@@ -217,8 +219,8 @@ impl Listeners {
                 let _ = stopped.await;
             };
             let (routes, limits) = (Routes::new(service), Limits::default());
-            let served = serve_routes(listener, routes, &config.security, &limits, stopped).await;
-            if let Err(error) = served {
+            let result = serve_routes(listener, routes, &config.security, &limits, stopped).await;
+            if let Err(error) = result {
                 tracing::error!(%error, "gRPC server failed");
             }
         });
@@ -235,8 +237,8 @@ impl Listeners {
         let (core, failure) = started.map_err(CoordinatorError::Start)?;
         let _ = self.core.set(core.clone());
         let http = self.http.as_ref().map(|(address, _)| *address);
-        let pages = |(_, listener)| spawn(http::serve(listener, core.clone(), self.history));
-        let http_server = self.http.map(pages);
+        let serve_http = |(_, listener)| spawn(http::serve(listener, core.clone(), self.history));
+        let http_server = self.http.map(serve_http);
         Ok(Coordinator {
             address: self.address,
             http,

@@ -29,9 +29,9 @@ const PHASE: [&str; 10] = [
 ];
 
 /// Renders the overview of all jobs and workers.
-pub(super) fn all(all: &Value) -> String {
+pub(super) fn all(status: &Value) -> String {
     let mut body = "<h1>Kontiki MapReduce</h1>".to_owned();
-    let jobs = list(&all["jobs"]);
+    let jobs = list(&status["jobs"]);
     if jobs.is_empty() {
         body += "<p>No jobs yet.</p>";
     }
@@ -43,7 +43,7 @@ pub(super) fn all(all: &Value) -> String {
         body += &section("Running", list(&job["running"]), &columns);
     }
     let columns = ["worker", "address", "slots", "running", "done", "failed"];
-    body += &section("Workers", list(&all["workers"]), &columns);
+    body += &section("Workers", list(&status["workers"]), &columns);
     page("Kontiki MapReduce", &body, Some(2))
 }
 
@@ -58,8 +58,8 @@ pub(super) fn job(job: &Value) -> String {
     body += &section("Errors", list(&job["errors"]), &columns);
     body += &stderr(list(&job["attempts"]));
     body += &section("Counters", list(&job["counters"]), &["group", "name", "sum"]);
-    let goes_on = job["state"] == "running";
-    page(&format!("{name} - Kontiki MapReduce"), &body, goes_on.then_some(5))
+    let is_running = job["state"] == "running";
+    page(&format!("{name} - Kontiki MapReduce"), &body, is_running.then_some(5))
 }
 
 fn page(title: &str, body: &str, refresh_seconds: Option<u32>) -> String {
@@ -105,7 +105,7 @@ fn timeline(attempts: &[Value]) -> String {
     if attempts.is_empty() {
         return String::new();
     }
-    let number = |of: &Value, name: &str| of[name].as_f64().unwrap_or_default();
+    let number = |entry: &Value, name: &str| entry[name].as_f64().unwrap_or_default();
     let end = attempts.iter().map(|attempt| number(attempt, "to_seconds")).fold(0.001, f64::max);
     let header = ["task", "worker", "state", "seconds", "timeline"];
     let rows = attempts.iter().map(|attempt| {
@@ -130,8 +130,8 @@ fn timeline(attempts: &[Value]) -> String {
 
 /// Renders the stderr of each attempt's commands.
 fn stderr(attempts: &[Value]) -> String {
-    let said = attempts.iter().filter(|attempt| attempt["stderr"] != "");
-    let each = said.map(|attempt| {
+    let with_stderr = attempts.iter().filter(|attempt| attempt["stderr"] != "");
+    let sections = with_stderr.map(|attempt| {
         format!(
             "<p>{} <small>attempt {}, {}</small></p><pre>{}</pre>",
             text(&attempt["task"]),
@@ -140,8 +140,8 @@ fn stderr(attempts: &[Value]) -> String {
             text(&attempt["stderr"])
         )
     });
-    let each: String = each.collect();
-    if each.is_empty() { each } else { format!("<h3>Standard error</h3>{each}") }
+    let sections: String = sections.collect();
+    if sections.is_empty() { sections } else { format!("<h3>Standard error</h3>{sections}") }
 }
 
 fn list(value: &Value) -> &[Value] {
@@ -188,26 +188,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_users_wrote_is_text() {
-        let evil = "<script>alert(\"x\")</script>'&";
+    fn escapes_user_text() {
+        let markup = "<script>alert(\"x\")</script>'&";
         let attempt = json!({
             "task": "map 0", "attempt": "1", "worker": "w", "state": "failed", "search": false,
-            "from_seconds": 1.0, "to_seconds": 2.0, "stderr": evil,
+            "from_seconds": 1.0, "to_seconds": 2.0, "stderr": markup,
         });
-        let mut one = json!({
-            "job": "1-2", "name": evil, "state": "failed", "error": evil, "seconds": 2.0,
+        let mut status = json!({
+            "job": "1-2", "name": markup, "state": "failed", "error": markup, "seconds": 2.0,
             "maps": {"total": 1}, "reduces": {"total": 0}, "attempts": [attempt],
-            "counters": [{"group": evil, "name": evil, "sum": 1}],
-            "errors": [{"task": "map 0", "attempt": "1", "worker": "w", "error": evil}],
-            "running": [{"task": "map 0", "status": evil}],
+            "counters": [{"group": markup, "name": markup, "sum": 1}],
+            "errors": [{"task": "map 0", "attempt": "1", "worker": "w", "error": markup}],
+            "running": [{"task": "map 0", "status": markup}],
         });
-        let pages = [job(&one), all(&json!({"jobs": [one.clone()], "workers": []}))];
+        let pages = [job(&status), all(&json!({"jobs": [status.clone()], "workers": []}))];
         for page in &pages {
             assert!(!page.contains("<script") && page.contains("&lt;script&gt;"), "{page}");
             assert!(!page.contains("alert(\""), "{page}");
         }
         assert!(pages[0].contains("left:50.00%;width:50.00%") && !pages[0].contains("refresh"));
-        one["state"] = "running".into();
-        assert!(job(&one).contains("refresh"));
+        status["state"] = "running".into();
+        assert!(job(&status).contains("refresh"));
     }
 }

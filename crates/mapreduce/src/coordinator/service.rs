@@ -50,12 +50,12 @@ fn no_job() -> Status {
 
 impl Service {
     fn core(&self) -> Result<&CoreHandle, Status> {
-        let standing_by = || Status::unavailable("this coordinator is a standby");
-        self.core.get().ok_or_else(standing_by)
+        let standby_error = || Status::unavailable("this coordinator is a standby");
+        self.core.get().ok_or_else(standby_error)
     }
 
-    fn heard(&self, heard: &kontiki_schedule::Heard) -> Heard {
-        let cancel = heard.cancel.iter().map(attempt_to).collect();
+    fn heard(&self, reply: &kontiki_schedule::Heard) -> Heard {
+        let cancel = reply.cancel.iter().map(attempt_to).collect();
         Heard { cancel, lease_milliseconds: self.lease.as_millis() as u64 }
     }
 }
@@ -74,13 +74,13 @@ impl Coordinator for Service {
             payload: request.payload.to_vec(),
         };
         let (sender, submitted) = oneshot::channel();
-        let taken = self.core()?.call(move |core, now| {
+        let result = self.core()?.call(move |core, now| {
             let job = core.scheduler.submit(spec, now)?;
             core.await_submitted(job, sender);
             Ok::<_, kontiki_schedule::SubmitError>(job)
         });
-        let taken = taken.await.map_err(call_failed)?;
-        taken.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let result = result.await.map_err(call_failed)?;
+        result.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let job = submitted.await.map_err(|_| call_failed(CallError::Ended))?;
         Ok(Response::new(proto::JobId { job: job.0 }))
     }
@@ -88,22 +88,23 @@ impl Coordinator for Service {
     async fn wait(&self, request: Request<WaitRequest>) -> RpcResult<JobStatus> {
         let request = request.into_inner();
         let (job, (sender, ended)) = (JobId(request.job), oneshot::channel());
-        let look = move |core: &mut super::core::Core, now| core.scheduler.job(job, now);
-        let begun = self.core()?.call(move |core, now| {
-            let status = look(core, now)?;
+        let job_status = move |core: &mut super::core::Core, now| core.scheduler.job(job, now);
+        let initial = self.core()?.call(move |core, now| {
+            let status = job_status(core, now)?;
             if status.outcome.is_none() {
                 core.await_end(job, sender);
             }
             Some(status)
         });
-        let status = begun.await.map_err(call_failed)?.ok_or_else(no_job)?;
+        let status = initial.await.map_err(call_failed)?.ok_or_else(no_job)?;
         if status.outcome.is_some() {
             return Ok(Response::new(status_to(&status)));
         }
         let wait_limit = Duration::from_millis(u64::from(request.milliseconds)).min(WAIT_MAX);
         // The status shows whether the job ended or the wait timed out.
         let _ = timeout(wait_limit, ended).await;
-        let status = self.core()?.call(look).await.map_err(call_failed)?.ok_or_else(no_job)?;
+        let status =
+            self.core()?.call(job_status).await.map_err(call_failed)?.ok_or_else(no_job)?;
         Ok(Response::new(status_to(&status)))
     }
 
@@ -136,47 +137,48 @@ impl Coordinator for Service {
                 proto::VERSION
             )));
         }
-        let sign = request.sign.as_ref().and_then(sign_from).ok_or_else(incomplete)?;
+        let heartbeat = request.sign.as_ref().and_then(sign_from).ok_or_else(incomplete)?;
         let held: Option<Vec<_>> = request.held.iter().map(held_from).collect();
-        let hello = Registration {
-            sign,
+        let registration = Registration {
+            sign: heartbeat,
             address: request.address,
             slots: request.slots,
             held: held.ok_or_else(incomplete)?,
         };
-        let heard = self.core()?.call(move |core, now| core.scheduler.register(hello, now));
-        let heard = heard.await.map_err(call_failed)?;
+        let reply = self.core()?.call(move |core, now| core.scheduler.register(registration, now));
+        let reply = reply.await.map_err(call_failed)?;
         // A delayed registration from an earlier worker epoch, whose process is gone.
-        let heard = heard.map_err(|_| Status::aborted("a newer worker epoch is registered"))?;
-        Ok(Response::new(self.heard(&heard)))
+        let reply = reply.map_err(|_| Status::aborted("a newer worker epoch is registered"))?;
+        Ok(Response::new(self.heard(&reply)))
     }
 
     async fn heartbeat(&self, request: Request<Sign>) -> RpcResult<Heard> {
-        let sign = sign_from(request.get_ref()).ok_or_else(incomplete)?;
-        let heard = self.core()?.call(move |core, now| core.scheduler.heartbeat(&sign, now));
-        let heard = heard.await.map_err(call_failed)?.map_err(unknown)?;
-        Ok(Response::new(self.heard(&heard)))
+        let heartbeat = sign_from(request.get_ref()).ok_or_else(incomplete)?;
+        let reply = self.core()?.call(move |core, now| core.scheduler.heartbeat(&heartbeat, now));
+        let reply = reply.await.map_err(call_failed)?.map_err(unknown)?;
+        Ok(Response::new(self.heard(&reply)))
     }
 
     async fn pull(&self, request: Request<PullRequest>) -> RpcResult<PullReply> {
         let request = request.into_inner();
-        let sign = request.sign.as_ref().and_then(sign_from).ok_or_else(incomplete)?;
-        let (worker, life, pull) = (sign.worker, sign.life, sign.sequence);
-        let (sender, work) = oneshot::channel();
-        let taken = self.core()?.call(move |core, now| {
-            core.scheduler.pull(&sign, request.free, now)?;
-            core.await_work(worker, life, pull, sender);
+        let heartbeat = request.sign.as_ref().and_then(sign_from).ok_or_else(incomplete)?;
+        let (worker, epoch, pull) = (heartbeat.worker, heartbeat.life, heartbeat.sequence);
+        let (sender, receiver) = oneshot::channel();
+        let result = self.core()?.call(move |core, now| {
+            core.scheduler.pull(&heartbeat, request.free, now)?;
+            core.await_work(worker, epoch, pull, sender);
             Ok(())
         });
-        taken.await.map_err(call_failed)?.map_err(unknown)?;
-        let mut work = work;
-        let assignments = match timeout(WAIT_MAX, &mut work).await {
+        result.await.map_err(call_failed)?.map_err(unknown)?;
+        let mut receiver = receiver;
+        let assignments = match timeout(WAIT_MAX, &mut receiver).await {
             Ok(assignments) => assignments.unwrap_or_default(),
             Err(_) => {
-                let over = self.core()?.call(move |core, _| core.withdraw(worker, life, pull));
-                over.await.map_err(call_failed)?;
+                let withdrawn =
+                    self.core()?.call(move |core, _| core.withdraw(worker, epoch, pull));
+                withdrawn.await.map_err(call_failed)?;
                 // Assignments may have arrived between the timeout and the withdrawal.
-                work.try_recv().unwrap_or_default()
+                receiver.try_recv().unwrap_or_default()
             }
         };
         let assignments = assignments.iter().map(assignment_to).collect();
@@ -185,17 +187,17 @@ impl Coordinator for Service {
 
     async fn report(&self, request: Request<ReportRequest>) -> RpcResult<ReportReply> {
         let request = request.into_inner();
-        let of = attempt_from(request.attempt.as_ref().ok_or_else(incomplete)?);
+        let attempt = attempt_from(request.attempt.as_ref().ok_or_else(incomplete)?);
         let report = request.report.and_then(report_from).ok_or_else(incomplete)?;
         let stderr = request.stderr;
-        let (worker, life) = (WorkerId(request.worker), WorkerEpoch(request.life));
+        let (worker, epoch) = (WorkerId(request.worker), WorkerEpoch(request.life));
         let (sender, verdict) = oneshot::channel();
-        let taken = self.core()?.send(move |core, now| {
-            core.await_verdict(worker, of, sender);
-            core.timeline.reported(of, &report, stderr, now);
-            core.scheduler.report(worker, life, of, report, now);
+        let result = self.core()?.send(move |core, now| {
+            core.await_verdict(worker, attempt, sender);
+            core.timeline.reported(attempt, &report, stderr, now);
+            core.scheduler.report(worker, epoch, attempt, report, now);
         });
-        taken.map_err(call_failed)?;
+        result.map_err(call_failed)?;
         let verdict = match timeout(WAIT_MAX, verdict).await {
             Ok(verdict) => Some(verdict.map_err(|_| call_failed(CallError::Ended))?),
             Err(_) => None,
@@ -231,10 +233,10 @@ impl Coordinator for Service {
     }
 
     async fn leave(&self, request: Request<Sign>) -> RpcResult<proto::Left> {
-        let sign = request.into_inner();
-        let (worker, life) = (WorkerId(sign.worker), WorkerEpoch(sign.life));
-        let left = self.core()?.call(move |core, now| core.scheduler.leave(worker, life, now));
-        left.await.map_err(call_failed)?;
+        let heartbeat = request.into_inner();
+        let (worker, epoch) = (WorkerId(heartbeat.worker), WorkerEpoch(heartbeat.life));
+        let result = self.core()?.call(move |core, now| core.scheduler.leave(worker, epoch, now));
+        result.await.map_err(call_failed)?;
         Ok(Response::new(proto::Left {}))
     }
 }

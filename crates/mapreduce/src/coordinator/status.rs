@@ -32,7 +32,7 @@ pub(crate) fn job(job: &JobStatus) -> Value {
     let (state, error) = match &job.outcome {
         None => ("running", None),
         Some(Outcome::Done) => ("done", None),
-        Some(Outcome::Failed(why)) => ("failed", Some(why.clone())),
+        Some(Outcome::Failed(error_text)) => ("failed", Some(error_text.clone())),
         Some(Outcome::Cancelled) => ("cancelled", None),
     };
     let counters: Vec<Value> = job
@@ -106,8 +106,8 @@ pub(crate) fn metrics(scheduler: &Scheduler, now: Instant) -> String {
         let _ = writeln!(text, "kontiki_mapreduce_{name}{{phase=\"{phase}\"}} {value}");
     };
     for name in ["map", "reduce"] {
-        let of = |job: JobStatus| if name == "map" { job.maps } else { job.reduces };
-        let phases: Vec<PhaseStatus> = scheduler.jobs(now).map(of).collect();
+        let select_phase = |job: JobStatus| if name == "map" { job.maps } else { job.reduces };
+        let phases: Vec<PhaseStatus> = scheduler.jobs(now).map(select_phase).collect();
         let sum = |field: fn(&PhaseStatus) -> u64| phases.iter().map(field).sum::<u64>();
         line("tasks_waiting", name, sum(|phase| u64::from(phase.waiting)));
         line("tasks_running", name, sum(|phase| u64::from(phase.running)));
@@ -131,14 +131,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_is_shown() {
+    fn reports_submitted_job() {
         let mut scheduler = Scheduler::new(Config::default(), 1, Instant(0));
         let spec = JobSpec::new("wc", 3, 2);
-        scheduler.submit(spec, Instant(0)).expect("a job that can be");
-        let all = all(&scheduler, Instant(5_000_000));
-        assert_eq!(all["jobs"][0]["maps"]["waiting"], 3);
+        scheduler.submit(spec, Instant(0)).expect("valid spec");
+        let status = all(&scheduler, Instant(5_000_000));
+        assert_eq!(status["jobs"][0]["maps"]["waiting"], 3);
         assert_eq!(
-            (&all["jobs"][0]["name"], &all["jobs"][0]["seconds"]),
+            (&status["jobs"][0]["name"], &status["jobs"][0]["seconds"]),
             (&json!("wc"), &json!(5.0))
         );
         let metrics = metrics(&scheduler, Instant(0));

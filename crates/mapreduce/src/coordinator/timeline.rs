@@ -31,14 +31,14 @@ impl Timeline {
     /// Records the start of the attempts assigned to a worker.
     pub(super) fn began(&mut self, worker: WorkerId, assignments: &[Assignment], now: Instant) {
         for assignment in assignments {
-            let of = assignment.attempt;
-            let job = self.0.entry(of.job).or_default();
+            let id = assignment.attempt;
+            let job = self.0.entry(id.job).or_default();
             if job.len() < ATTEMPTS_MAX {
                 let is_probe = matches!(assignment.work, Work::Probe(_));
                 let (ended, stderr) = (None, String::new());
                 // An assignment is resent if the worker missed the reply, so keep the first entry.
-                job.entry(of.attempt).or_insert(Entry {
-                    of,
+                job.entry(id.attempt).or_insert(Entry {
+                    of: id,
                     worker,
                     is_probe,
                     began: now,
@@ -55,44 +55,44 @@ impl Timeline {
     /// Records a worker's report on an attempt.
     pub(super) fn reported(
         &mut self,
-        of: AttemptRef,
+        id: AttemptRef,
         report: &Report,
         stderr: String,
         now: Instant,
     ) {
-        let how = match report {
+        let state = match report {
             Report::MapDone(_) | Report::Committed(_) => "done",
             Report::ProbePassed => "passed",
             Report::Failed(_) => "failed",
             Report::Ready => return,
         };
-        self.end(of, how, now);
-        if let Some(entry) = self.entry(of) {
+        self.end(id, state, now);
+        if let Some(entry) = self.entry(id) {
             entry.stderr = stderr;
         }
     }
 
     /// Records that an attempt was cancelled.
-    pub(super) fn cancelled(&mut self, of: AttemptRef, now: Instant) {
-        self.end(of, "cancelled", now);
+    pub(super) fn cancelled(&mut self, id: AttemptRef, now: Instant) {
+        self.end(id, "cancelled", now);
     }
 
     /// Marks the running attempts of an ended job as cancelled.
     pub(super) fn job_ended(&mut self, job: JobId, now: Instant) {
-        let open = self.0.get_mut(&job).into_iter().flat_map(BTreeMap::values_mut);
-        for entry in open {
+        let entries = self.0.get_mut(&job).into_iter().flat_map(BTreeMap::values_mut);
+        for entry in entries {
             entry.ended.get_or_insert((now, "cancelled"));
         }
     }
 
-    fn entry(&mut self, of: AttemptRef) -> Option<&mut Entry> {
-        self.0.get_mut(&of.job)?.get_mut(&of.attempt)
+    fn entry(&mut self, id: AttemptRef) -> Option<&mut Entry> {
+        self.0.get_mut(&id.job)?.get_mut(&id.attempt)
     }
 
-    fn end(&mut self, of: AttemptRef, how: &'static str, now: Instant) {
-        if let Some(entry) = self.entry(of) {
+    fn end(&mut self, id: AttemptRef, state: &'static str, now: Instant) {
+        if let Some(entry) = self.entry(id) {
             // Reports may be duplicated, so keep the first.
-            entry.ended.get_or_insert((now, how));
+            entry.ended.get_or_insert((now, state));
         }
     }
 

@@ -35,19 +35,19 @@ impl Files {
 }
 
 impl Read for Files {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             if let Some(file) = &mut self.file {
-                let read = file.read(room)?;
-                if let Some(last) = read.checked_sub(1).and_then(|last| room.get(last)) {
+                let read = file.read(buf)?;
+                if let Some(last) = read.checked_sub(1).and_then(|last| buf.get(last)) {
                     self.last = *last;
                 }
-                if read > 0 || room.is_empty() {
+                if read > 0 || buf.is_empty() {
                     return Ok(read);
                 }
                 self.file = None;
             }
-            if let Some(newline) = room.first_mut().filter(|_| self.last != b'\n') {
+            if let Some(newline) = buf.first_mut().filter(|_| self.last != b'\n') {
                 (*newline, self.last) = (b'\n', b'\n');
                 return Ok(1);
             }
@@ -97,9 +97,9 @@ impl Tar {
 }
 
 impl Read for Member {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let read = (&mut self.archive).take(self.rest).read(room)?;
-        if read == 0 && self.rest > 0 && !room.is_empty() {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let read = (&mut self.archive).take(self.rest).read(buf)?;
+        if read == 0 && self.rest > 0 && !buf.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.rest -= read as u64;
@@ -149,7 +149,7 @@ fn tar_record<'a>(records: &'a [u8], key: &str) -> Option<&'a [u8]> {
 
 impl Archive for Tar {
     fn next(&mut self) -> io::Result<Option<Stream>> {
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, "corrupt tar archive");
+        let corrupt = || io::Error::new(io::ErrorKind::InvalidData, "corrupt tar archive");
         let mut member = self.from.lock().unwrap_or_else(PoisonError::into_inner);
         member.skip()?;
         let (mut long_name, mut long_size) = (None, None);
@@ -162,12 +162,12 @@ impl Archive for Tar {
             if header.iter().all(|byte| *byte == 0) {
                 return Ok(None);
             }
-            let size = tar_number(&header[124..136]).ok_or_else(damaged)?;
+            let size = tar_number(&header[124..136]).ok_or_else(corrupt)?;
             let kind = header[156];
             // A pax (`x`) or GNU long name (`L`) header overrides fields of the next header.
             if matches!(kind, b'x' | b'L') {
                 if size > RECORDS_BYTES_MAX {
-                    return Err(damaged());
+                    return Err(corrupt());
                 }
                 member.begin(size);
                 let mut records = Vec::new();
@@ -198,8 +198,8 @@ impl Archive for Tar {
 struct SharedMember(Arc<Mutex<Member>>);
 
 impl Read for SharedMember {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).read(room)
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).read(buf)
     }
 }
 
@@ -226,27 +226,27 @@ fn zip_damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "the zip archive is damaged or cut")
 }
 
-/// Reads an `N`-byte little-endian integer at offset `at`.
-fn number<const N: usize>(bytes: &[u8], at: usize) -> io::Result<u64> {
-    let field = bytes.get(at..).and_then(<[u8]>::first_chunk::<N>).ok_or_else(zip_damaged)?;
+/// Reads an `N`-byte little-endian integer at offset `offset`.
+fn number<const N: usize>(bytes: &[u8], offset: usize) -> io::Result<u64> {
+    let field = bytes.get(offset..).and_then(<[u8]>::first_chunk::<N>).ok_or_else(zip_damaged)?;
     Ok(field.iter().rev().fold(0, |sum, byte| sum << 8 | u64::from(*byte)))
 }
 
-fn read_range(from: &InputSource, start: u64, bytes: u64) -> io::Result<Vec<u8>> {
-    let mut found = Vec::new();
+fn read_range(source: &InputSource, start: u64, bytes: u64) -> io::Result<Vec<u8>> {
+    let mut data = Vec::new();
     let mut position = start;
-    let mut room = vec![0; 64 << 10];
+    let mut buf = vec![0; 64 << 10];
     while position < start + bytes {
-        let most = usize::try_from(start + bytes - position).unwrap_or(room.len()).min(room.len());
-        match from.read_at(room.get_mut(..most).unwrap_or_default(), position)? {
+        let limit = usize::try_from(start + bytes - position).unwrap_or(buf.len()).min(buf.len());
+        match source.read_at(buf.get_mut(..limit).unwrap_or_default(), position)? {
             0 => return Err(zip_damaged()),
             read => {
-                found.extend_from_slice(room.get(..read).unwrap_or_default());
+                data.extend_from_slice(buf.get(..read).unwrap_or_default());
                 position += read as u64;
             }
         }
     }
-    Ok(found)
+    Ok(data)
 }
 
 impl Zip {
@@ -273,22 +273,22 @@ impl Zip {
         if size > ZIP_LIST_BYTES_MAX || start.checked_add(size).is_none_or(|end| end > bytes) {
             return Err(zip_damaged());
         }
-        let list = read_range(&archive, start, size)?;
-        let mut rest = list.as_slice();
+        let directory = read_range(&archive, start, size)?;
+        let mut rest = directory.as_slice();
         let mut files = Vec::new();
         while rest.starts_with(b"PK\x01\x02") {
-            let [name, extra, comment] = [28, 30, 32].map(|at| number::<2>(rest, at));
+            let [name, extra, comment] = [28, 30, 32].map(|offset| number::<2>(rest, offset));
             let (name, extra, comment) = (name? as usize, extra? as usize, comment? as usize);
-            let spelled = rest.get(46..46 + name).ok_or_else(zip_damaged)?;
-            let more = rest.get(46 + name..46 + name + extra).ok_or_else(zip_damaged)?;
-            if spelled == b"[Content_Types].xml" {
+            let file_name = rest.get(46..46 + name).ok_or_else(zip_damaged)?;
+            let extra_field = rest.get(46 + name..46 + name + extra).ok_or_else(zip_damaged)?;
+            if file_name == b"[Content_Types].xml" {
                 return Err(document());
             }
-            if !spelled.ends_with(b"/") && is_input(spelled) {
+            if !file_name.ends_with(b"/") && is_input(file_name) {
                 if number::<2>(rest, 8)? & 1 == 1 {
                     return Err(io::Error::other("encrypted zip archives are not supported"));
                 }
-                files.push(ZipFile::listed(rest, more)?);
+                files.push(ZipFile::listed(rest, extra_field)?);
             }
             rest = rest.get(46 + name + extra + comment..).unwrap_or_default();
         }
@@ -301,26 +301,27 @@ impl ZipFile {
         let method = number::<2>(entry, 10)? as u16;
         let crc = number::<4>(entry, 16)? as u32;
         // The uncompressed size, the compressed size and the local header's offset.
-        let mut fields = [24, 20, 42].map(|at| number::<4>(entry, at).unwrap_or(0));
+        let mut fields = [24, 20, 42].map(|offset| number::<4>(entry, offset).unwrap_or(0));
         while extra.len() >= 4 {
             let (id, length) = (number::<2>(extra, 0)?, number::<2>(extra, 2)? as usize);
             let (field, rest) = extra.split_at_checked(4 + length).ok_or_else(zip_damaged)?;
             if id == 1 {
                 // The ZIP64 extra field holds those of the three values that overflowed, in order.
-                let mut at = 4;
-                for number_above in fields.iter_mut().filter(|above| **above == 0xffff_ffff) {
-                    *number_above = number::<8>(field, at)?;
-                    at += 8;
+                let mut offset = 4;
+                for value in fields.iter_mut().filter(|value_ref| **value_ref == 0xffff_ffff) {
+                    *value = number::<8>(field, offset)?;
+                    offset += 8;
                 }
             }
             extra = rest;
         }
-        let [_, packed, header] = fields;
+        let [_, compressed, header] = fields;
         if !matches!(method, 0 | 8) {
-            let why = "unsupported zip compression method\nhint: extract the archive with `unzip`";
-            return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+            let message =
+                "unsupported zip compression method\nhint: extract the archive with `unzip`";
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
-        Ok(ZipFile { header, packed, method, crc })
+        Ok(ZipFile { header, packed: compressed, method, crc })
     }
 }
 
@@ -328,14 +329,14 @@ impl Archive for Zip {
     fn next(&mut self) -> io::Result<Option<Stream>> {
         let Some(file) = self.files.next() else { return Ok(None) };
         let header = read_range(&self.archive, file.header, 30)?;
-        let before = number::<2>(&header, 26)? + number::<2>(&header, 28)? + 30;
-        let start = file.header.checked_add(before).ok_or_else(zip_damaged)?;
+        let header_bytes = number::<2>(&header, 26)? + number::<2>(&header, 28)? + 30;
+        let start = file.header.checked_add(header_bytes).ok_or_else(zip_damaged)?;
         let end = start.checked_add(file.packed).filter(|end| *end <= self.bytes);
         let end = end.ok_or_else(zip_damaged)?;
-        let packed = RangeReader::range(Arc::clone(&self.archive), start, end);
+        let compressed = RangeReader::range(Arc::clone(&self.archive), start, end);
         let text: Stream = match file.method {
-            0 => Box::new(packed),
-            _ => Box::new(DeflateDecoder::new(io::BufReader::new(packed))),
+            0 => Box::new(compressed),
+            _ => Box::new(DeflateDecoder::new(io::BufReader::new(compressed))),
         };
         Ok(Some(Box::new(CrcReader { text, crc: Crc::new(), expected: file.crc })))
     }
@@ -349,10 +350,10 @@ struct CrcReader {
 }
 
 impl Read for CrcReader {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let read = self.text.read(room)?;
-        self.crc.update(room.get(..read).unwrap_or_default());
-        if read == 0 && !room.is_empty() && self.crc.sum() != self.expected {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let read = self.text.read(buf)?;
+        self.crc.update(buf.get(..read).unwrap_or_default());
+        if read == 0 && !buf.is_empty() && self.crc.sum() != self.expected {
             return Err(zip_damaged());
         }
         Ok(read)

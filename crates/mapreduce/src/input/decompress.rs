@@ -25,12 +25,12 @@ pub(super) fn unpack(name: &[u8], stream: Stream, window: u32) -> io::Result<Str
 
 fn layer(name: &[u8], mut stream: Stream, window: u32, layers: usize) -> io::Result<Stream> {
     let head = beginning(&mut stream)?;
-    let kind = recognise(name, &head)?;
+    let format = recognise(name, &head)?;
     let stream: Stream = Box::new(Cursor::new(head).chain(stream));
-    if layers == 0 && kind != FileFormat::Plain {
+    if layers == 0 && format != FileFormat::Plain {
         return Err(io::Error::other("too many nested compression layers"));
     }
-    let unpacked: Stream = match kind {
+    let decoded: Stream = match format {
         FileFormat::Plain => return Ok(stream),
         FileFormat::Utf16 => return Utf16::new(stream).map(|text| Box::new(text) as Stream),
         FileFormat::Gzip => Box::new(GzipMembers::new(BufReader::new(stream))),
@@ -55,12 +55,12 @@ fn layer(name: &[u8], mut stream: Stream, window: u32, layers: usize) -> io::Res
             })));
         }
         FileFormat::Zip => {
-            let why =
+            let message =
                 "nested zip archives are not supported\nhint: extract the archive with `unzip`";
-            return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
     };
-    layer(b"", unpacked, window, layers - 1)
+    layer(b"", decoded, window, layers - 1)
 }
 
 pub(super) fn beginning(stream: &mut Stream) -> io::Result<Vec<u8>> {
@@ -76,8 +76,8 @@ struct GzipMembers<R> {
 }
 
 impl<R: BufRead> GzipMembers<R> {
-    fn new(from: R) -> Self {
-        Self { decoder: Some(GzDecoder::new(from)) }
+    fn new(inner: R) -> Self {
+        Self { decoder: Some(GzDecoder::new(inner)) }
     }
 
     /// Advances to the next member, if there is one.
@@ -100,10 +100,10 @@ impl<R: BufRead> GzipMembers<R> {
 }
 
 impl<R: BufRead> Read for GzipMembers<R> {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while let Some(decoder) = &mut self.decoder {
-            let read = decoder.read(room)?;
-            if read > 0 || room.is_empty() {
+            let read = decoder.read(buf)?;
+            if read > 0 || buf.is_empty() {
                 return Ok(read);
             }
             self.next()?;
@@ -116,10 +116,10 @@ impl<R: BufRead> Read for GzipMembers<R> {
 struct Lz4Frames(FrameDecoder<BufReader<Stream>>);
 
 impl Read for Lz4Frames {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
-            let read = self.0.read(room)?;
-            if read > 0 || room.is_empty() || self.0.get_mut().fill_buf()?.is_empty() {
+            let read = self.0.read(buf)?;
+            if read > 0 || buf.is_empty() || self.0.get_mut().fill_buf()?.is_empty() {
                 return Ok(read);
             }
         }
@@ -140,8 +140,8 @@ struct HadoopSnappyReader {
 const BLOCK_BYTES_MAX: usize = 64 << 20;
 
 impl HadoopSnappyReader {
-    fn new(from: Stream) -> Self {
-        Self { from, rest: 0, text: Vec::new(), taken: 0 }
+    fn new(inner: Stream) -> Self {
+        Self { from: inner, rest: 0, text: Vec::new(), taken: 0 }
     }
 
     /// Reads a big-endian length, or returns `None` at EOF.
@@ -170,14 +170,15 @@ impl HadoopSnappyReader {
             }
         }
         let length = self.length()?.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let mut packed = Vec::new();
-        if (&mut self.from).take(length as u64).read_to_end(&mut packed)? < length {
+        let mut compressed = Vec::new();
+        if (&mut self.from).take(length as u64).read_to_end(&mut compressed)? < length {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if snap::raw::decompress_len(&packed).map_err(io::Error::other)? > self.rest {
+        if snap::raw::decompress_len(&compressed).map_err(io::Error::other)? > self.rest {
             return Err(io::Error::other("snappy chunk exceeds its block length"));
         }
-        self.text = snap::raw::Decoder::new().decompress_vec(&packed).map_err(io::Error::other)?;
+        self.text =
+            snap::raw::Decoder::new().decompress_vec(&compressed).map_err(io::Error::other)?;
         self.rest -= self.text.len();
         self.taken = 0;
         Ok(true)
@@ -185,13 +186,13 @@ impl HadoopSnappyReader {
 }
 
 impl Read for HadoopSnappyReader {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while self.taken == self.text.len() {
             if !self.fill()? {
                 return Ok(0);
             }
         }
-        let read = self.text.get(self.taken..).unwrap_or_default().read(room)?;
+        let read = self.text.get(self.taken..).unwrap_or_default().read(buf)?;
         self.taken += read;
         Ok(read)
     }
@@ -209,10 +210,10 @@ struct Utf16 {
 }
 
 impl Utf16 {
-    fn new(mut from: Stream) -> io::Result<Self> {
-        let head = beginning(&mut from)?;
+    fn new(mut inner: Stream) -> io::Result<Self> {
+        let head = beginning(&mut inner)?;
         let order = utf16(&head).unwrap_or(ByteOrder::LowFirst);
-        Ok(Self { from, order, rest: head, text: String::new(), taken: 0 })
+        Ok(Self { from: inner, order, rest: head, text: String::new(), taken: 0 })
     }
 
     /// Reads and decodes more input. Returns false at the end of the text.
@@ -227,11 +228,12 @@ impl Utf16 {
             ByteOrder::HighFirst => u16::from_be_bytes(*pair),
         };
         // Hold back a trailing high surrogate until its low surrogate arrives.
-        let is_half = |pair: &[u8; 2]| (0xd800..0xdc00).contains(&unit(pair));
-        let whole = pairs.len() - usize::from(!is_end && pairs.last().is_some_and(is_half));
+        let is_high_surrogate = |pair: &[u8; 2]| (0xd800..0xdc00).contains(&unit(pair));
+        let whole =
+            pairs.len() - usize::from(!is_end && pairs.last().is_some_and(is_high_surrogate));
         let characters = char::decode_utf16(pairs.iter().take(whole).map(unit));
         self.text.clear();
-        self.text.extend(characters.map(|found| found.unwrap_or(char::REPLACEMENT_CHARACTER)));
+        self.text.extend(characters.map(|decoded| decoded.unwrap_or(char::REPLACEMENT_CHARACTER)));
         if is_end && !odd.is_empty() {
             self.text.push(char::REPLACEMENT_CHARACTER);
         }
@@ -242,15 +244,15 @@ impl Utf16 {
 }
 
 impl Read for Utf16 {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while self.taken == self.text.len() {
             if !self.fill()? {
                 return Ok(0);
             }
         }
         let ready = self.text.as_bytes().get(self.taken..).unwrap_or_default();
-        let count = ready.len().min(room.len());
-        if let (Some(to), Some(from)) = (room.get_mut(..count), ready.get(..count)) {
+        let count = ready.len().min(buf.len());
+        if let (Some(to), Some(from)) = (buf.get_mut(..count), ready.get(..count)) {
             to.copy_from_slice(from);
         }
         self.taken += count;
@@ -277,11 +279,11 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_around_it_the_text_is_the_same() {
+    fn decodes_nested_formats() {
         let lines: String = (0..40_000).map(|n| format!("Köln {n} 𝔘\n")).collect();
         let text_bytes = lines.as_bytes();
-        let utf16 = |order: fn(u16) -> [u8; 2], mark: &str| -> Vec<u8> {
-            format!("{mark}{lines}").encode_utf16().flat_map(order).collect()
+        let utf16 = |order: fn(u16) -> [u8; 2], bom: &str| -> Vec<u8> {
+            format!("{bom}{lines}").encode_utf16().flat_map(order).collect()
         };
         let padded = [gzip(text_bytes), vec![0; 100_000]].concat();
         let parts = text_bytes.split_at(100_001);
@@ -291,21 +293,21 @@ mod tests {
             padded,
             [gzip(parts.0), vec![0; 3], gzip(parts.1)].concat(),
             gzip(&gzip(text_bytes)),
-            zstd::encode_all(text_bytes, 3).expect("packed"),
+            zstd::encode_all(text_bytes, 3).expect("compressed"),
             utf16(u16::to_le_bytes, "\u{feff}"),
             utf16(u16::to_be_bytes, "\u{feff}"),
             utf16(u16::to_le_bytes, ""),
             gzip(&utf16(u16::to_le_bytes, "\u{feff}")),
         ];
         for (number, case) in cases.into_iter().enumerate() {
-            let found = text(case).expect("read");
-            let found = found.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&found);
-            assert!(found == text_bytes, "case {number}");
+            let decoded = text(case).expect("read");
+            let decoded = decoded.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&decoded);
+            assert!(decoded == text_bytes, "case {number}");
         }
     }
 
     #[test]
-    fn a_cut_file_is_refused_and_half_a_character_is_replaced() {
+    fn rejects_truncated_gzip_and_replaces_broken_utf16() {
         let whole = gzip(b"some text\n");
         assert!(text(whole[..whole.len() - 3].to_vec()).is_err());
         let odd = [&b"\xff\xfea\0"[..], b"\x3d\xd8", b"b"].concat();
@@ -313,20 +315,21 @@ mod tests {
     }
 
     #[test]
-    fn hadoop_writes_snappy_in_blocks() {
-        let pack = |text: &[u8]| snap::raw::Encoder::new().compress_vec(text).expect("packed");
-        let (one, two, three) = (pack(b"one\nt"), pack(b"wo\n"), pack(b"three\n"));
-        let length = |of: usize| (of as u32).to_be_bytes();
+    fn decodes_hadoop_snappy() {
+        let compress =
+            |text: &[u8]| snap::raw::Encoder::new().compress_vec(text).expect("compressed");
+        let (first, second, third) = (compress(b"one\nt"), compress(b"wo\n"), compress(b"three\n"));
+        let length = |bytes: usize| (bytes as u32).to_be_bytes();
         let file = [
             &length(8)[..],
-            &length(one.len()),
-            &one,
-            &length(two.len()),
-            &two,
+            &length(first.len()),
+            &first,
+            &length(second.len()),
+            &second,
             &length(0),
             &length(6),
-            &length(three.len()),
-            &three,
+            &length(third.len()),
+            &third,
         ]
         .concat();
         let read = |file: &[u8]| -> io::Result<String> {

@@ -20,8 +20,8 @@ pub(super) struct Latin1 {
 }
 
 impl Latin1 {
-    pub(super) fn new(from: Stream) -> Self {
-        Self { from, rest: Vec::new(), text: String::new(), taken: 0 }
+    pub(super) fn new(inner: Stream) -> Self {
+        Self { from: inner, rest: Vec::new(), text: String::new(), taken: 0 }
     }
 
     /// Reads and decodes more input. Returns false at the end of the text.
@@ -30,36 +30,36 @@ impl Latin1 {
         let is_end = (&mut self.from).take(BYTES).read_to_end(&mut self.rest)? == 0;
         self.text.clear();
         self.taken = 0;
-        let mut kept = 0;
+        let mut pending_bytes = 0;
         let mut chunks = self.rest.utf8_chunks().peekable();
         while let Some(chunk) = chunks.next() {
             self.text.push_str(chunk.valid());
             if !is_end && chunks.peek().is_none() {
                 // The next read may complete the sequence.
-                kept = chunk.invalid().len();
+                pending_bytes = chunk.invalid().len();
                 break;
             }
             let character = |byte: &u8| match byte.checked_sub(0x80) {
-                Some(place) => {
-                    WINDOWS.get(usize::from(place)).copied().unwrap_or(char::from(*byte))
+                Some(index) => {
+                    WINDOWS.get(usize::from(index)).copied().unwrap_or(char::from(*byte))
                 }
                 None => char::from(*byte),
             };
             self.text.extend(chunk.invalid().iter().map(character));
         }
-        self.rest.drain(..self.rest.len() - kept);
+        self.rest.drain(..self.rest.len() - pending_bytes);
         Ok(!is_end || !self.text.is_empty())
     }
 }
 
 impl Read for Latin1 {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         while self.taken == self.text.len() {
             if !self.fill()? {
                 return Ok(0);
             }
         }
-        let read = self.text.as_bytes().get(self.taken..).unwrap_or_default().read(room)?;
+        let read = self.text.as_bytes().get(self.taken..).unwrap_or_default().read(buf)?;
         self.taken += read;
         Ok(read)
     }
@@ -77,9 +77,9 @@ pub(super) fn has_only_returns(head: &[u8]) -> bool {
 pub(super) struct CrToLf(pub(super) Stream);
 
 impl Read for CrToLf {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let read = self.0.read(room)?;
-        let text = room.get_mut(..read).unwrap_or_default();
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let read = self.0.read(buf)?;
+        let text = buf.get_mut(..read).unwrap_or_default();
         text.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
         Ok(read)
     }
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_of_windows_and_utf8_go_together() {
+    fn decodes_mixed_windows_1252_and_utf8() {
         let long = "x".repeat((64 << 10) - 1);
         for before in ["", "a", &long] {
             let mut bytes = before.as_bytes().to_vec();

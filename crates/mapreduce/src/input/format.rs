@@ -77,17 +77,19 @@ const REFUSED: [(&[u8], &str, &str); 7] = [
 /// # Errors
 /// Fails if the format is unsupported. The error names the format and suggests a conversion.
 pub(crate) fn recognise(name: &[u8], head: &[u8]) -> io::Result<FileFormat> {
-    for (mark, what, with) in REFUSED {
-        if head.starts_with(mark) && confirms_magic(mark, head) {
-            let why = format!("unsupported format: {what}\nhint: convert it first with `{with}`");
-            return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+    for (magic, description, command) in REFUSED {
+        if head.starts_with(magic) && confirms_magic(magic, head) {
+            let message = format!(
+                "unsupported format: {description}\nhint: convert it first with `{command}`"
+            );
+            return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
     }
-    for (place, mark, kind) in READ {
-        if head.get(place..).is_some_and(|rest| rest.starts_with(mark))
-            && confirms_magic(mark, head)
+    for (offset, magic, format) in READ {
+        if head.get(offset..).is_some_and(|rest| rest.starts_with(magic))
+            && confirms_magic(magic, head)
         {
-            return if kind == FileFormat::Zip { zip(head) } else { Ok(kind) };
+            return if format == FileFormat::Zip { zip(head) } else { Ok(format) };
         }
     }
     // A Zstandard skippable frame, which pzstd writes before the data.
@@ -114,13 +116,14 @@ fn zip(head: &[u8]) -> io::Result<FileFormat> {
 
 /// Returns the error for a spreadsheet or other office document.
 pub(super) fn document() -> io::Error {
-    let why = "unsupported format: an office document, such as .xlsx\nhint: save its sheet as CSV";
-    io::Error::new(io::ErrorKind::Unsupported, why)
+    let message =
+        "unsupported format: an office document, such as .xlsx\nhint: save its sheet as CSV";
+    io::Error::new(io::ErrorKind::Unsupported, message)
 }
 
 /// Rules out false positives for the magic numbers that can also occur in text.
-fn confirms_magic(mark: &[u8], head: &[u8]) -> bool {
-    match mark {
+fn confirms_magic(magic: &[u8], head: &[u8]) -> bool {
+    match magic {
         b"BZh" => head.get(4..10).is_some_and(|block| {
             block == b"\x31\x41\x59\x26\x53\x59" || block == b"\x17\x72\x45\x38\x50\x90"
         }),
@@ -139,13 +142,13 @@ pub(crate) fn utf16(head: &[u8]) -> Option<ByteOrder> {
         _ => {}
     }
     let (pairs, _) = head.as_chunks::<2>();
-    let zeros = |place: usize| pairs.iter().filter(|pair| pair[place] == 0).count();
+    let zeros = |offset: usize| pairs.iter().filter(|pair| pair[offset] == 0).count();
     let (first, second) = (zeros(0), zeros(1));
     // With a short sample or fewer zeros, the pattern could be a coincidence.
-    let are_many = |count: usize| pairs.len() >= 16 && count > pairs.len() / 4 * 3;
+    let is_majority = |count: usize| pairs.len() >= 16 && count > pairs.len() / 4 * 3;
     match (first, second) {
-        (0, count) if are_many(count) => Some(ByteOrder::LowFirst),
-        (count, 0) if are_many(count) => Some(ByteOrder::HighFirst),
+        (0, count) if is_majority(count) => Some(ByteOrder::LowFirst),
+        (count, 0) if is_majority(count) => Some(ByteOrder::HighFirst),
         _ => None,
     }
 }
@@ -155,11 +158,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_told_by_the_first_bytes() {
-        let of = |head: &[u8]| recognise(b"f", head).ok();
-        assert_eq!(of(b"\x1f\x8b\x08\0"), Some(FileFormat::Gzip));
-        assert_eq!(of(b"\x28\xb5\x2f\xfd\0"), Some(FileFormat::Zstd));
-        assert_eq!(of(b"BZh91AY&SY"), Some(FileFormat::Bzip2));
+    fn detects_format_from_magic() {
+        let detect_ok = |head: &[u8]| recognise(b"f", head).ok();
+        assert_eq!(detect_ok(b"\x1f\x8b\x08\0"), Some(FileFormat::Gzip));
+        assert_eq!(detect_ok(b"\x28\xb5\x2f\xfd\0"), Some(FileFormat::Zstd));
+        assert_eq!(detect_ok(b"BZh91AY&SY"), Some(FileFormat::Bzip2));
         let word = [&[b'a'; 257][..], b"ustar"].concat();
         for text in [
             &b""[..],
@@ -171,34 +174,34 @@ mod tests {
             b"\xef\xbb\xbfa,b\r\n",
             b"\0\0\0",
         ] {
-            assert_eq!(of(text), Some(FileFormat::Plain), "{text:?}");
+            assert_eq!(detect_ok(text), Some(FileFormat::Plain), "{text:?}");
         }
         let (low, high) = (b"a\0,\0b\0\n\0".repeat(4), b"\0a\0,\0b\0\n".repeat(4));
         for text in [&b"\xff\xfea\0"[..], b"\xfe\xff\0a", &low, &high] {
-            assert_eq!(of(text), Some(FileFormat::Utf16), "{text:?}");
+            assert_eq!(detect_ok(text), Some(FileFormat::Utf16), "{text:?}");
         }
         let mut tar = vec![0; 257];
         tar.extend_from_slice(b"ustar\0");
-        for (head, kind) in [
+        for (head, format) in [
             (&b"\xfd7zXZ\0\0"[..], FileFormat::Xz),
             (b"PK\x03\x04...", FileFormat::Zip),
             (&tar, FileFormat::Tar),
         ] {
-            assert_eq!(of(head), Some(kind));
+            assert_eq!(detect_ok(head), Some(format));
         }
         assert_eq!(recognise(b"x.snappy", b"\0\0\x01").ok(), Some(FileFormat::HadoopSnappy));
     }
 
     #[test]
-    fn what_has_no_lines_is_refused_with_what_to_do() {
+    fn unsupported_format_error_has_hint() {
         let sheet = [&b"PK\x03\x04"[..], &[0; 26], b"[Content_Types].xml"].concat();
-        for (head, expect) in [
+        for (head, expected) in [
             (&b"PAR1\x15\0"[..], "duckdb"),
             (b"7z\xbc\xaf\x27\x1c", "7z x"),
             (&sheet, "save its sheet as CSV"),
         ] {
-            let said = recognise(b"f", head).expect_err(expect).to_string();
-            assert!(said.contains(expect), "{said}");
+            let message = recognise(b"f", head).expect_err(expected).to_string();
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

@@ -19,43 +19,42 @@ pub(super) fn is_pattern(pattern: &[u8]) -> bool {
 /// # Errors
 /// Fails if a directory cannot be read.
 pub fn expand(pattern: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     let (root, rest): (&[u8], &[u8]) = match pattern {
         [b'/', rest @ ..] => (b"/", rest),
         _ => (b"", pattern),
     };
     let parts: Vec<&[u8]> = rest.split(|byte| *byte == b'/').collect();
-    descend(root.to_vec(), &parts, &mut found)?;
-    found.sort_unstable();
-    found.dedup();
-    Ok(found)
+    descend(root.to_vec(), &parts, &mut paths)?;
+    paths.sort_unstable();
+    paths.dedup();
+    Ok(paths)
 }
 
-fn descend(prefix: Vec<u8>, parts: &[&[u8]], found: &mut Vec<Vec<u8>>) -> io::Result<()> {
+fn descend(prefix: Vec<u8>, parts: &[&[u8]], paths: &mut Vec<Vec<u8>>) -> io::Result<()> {
     let Some((part, rest)) = parts.split_first() else {
         if fs::symlink_metadata(path_of(&prefix)).is_ok() {
-            found.push(prefix);
+            paths.push(prefix);
         }
         return Ok(());
     };
     if *part == b"**" {
         // Match zero directories, then recurse into each subdirectory with the same pattern.
-        descend(prefix.clone(), rest, found)?;
+        descend(prefix.clone(), rest, paths)?;
         for name in names(&prefix)?.into_iter().filter(|name| !name.starts_with(b".")) {
-            let deeper = joined(&prefix, &name);
-            if fs::symlink_metadata(path_of(&deeper)).is_ok_and(|it| it.is_dir()) {
-                descend(deeper, parts, found)?;
+            let child = joined(&prefix, &name);
+            if fs::symlink_metadata(path_of(&child)).is_ok_and(|metadata| metadata.is_dir()) {
+                descend(child, parts, paths)?;
             }
         }
         return Ok(());
     }
     if !is_pattern(part) {
-        let deeper =
-            if part.is_empty() && rest.is_empty() { prefix } else { joined(&prefix, part) };
-        return descend(deeper, rest, found);
+        let child = if part.is_empty() && rest.is_empty() { prefix } else { joined(&prefix, part) };
+        return descend(child, rest, paths);
     }
     for name in names(&prefix)?.into_iter().filter(|name| matches(part, name)) {
-        descend(joined(&prefix, &name), rest, found)?;
+        descend(joined(&prefix, &name), rest, paths)?;
     }
     Ok(())
 }
@@ -69,9 +68,9 @@ fn joined(prefix: &[u8], name: &[u8]) -> Vec<u8> {
     path
 }
 
-fn names(folder: &[u8]) -> io::Result<Vec<Vec<u8>>> {
-    let folder = if folder.is_empty() { b"." } else { folder };
-    let entries = match fs::read_dir(path_of(folder)) {
+fn names(dir: &[u8]) -> io::Result<Vec<Vec<u8>>> {
+    let dir = if dir.is_empty() { b"." } else { dir };
+    let entries = match fs::read_dir(path_of(dir)) {
         Ok(entries) => entries,
         // A missing path or a non-directory has no entries to match.
         Err(error) if is_absent(&error) => return Ok(Vec::new()),
@@ -92,10 +91,10 @@ pub(super) fn path_matches(pattern: &[&[u8]], parts: &[&[u8]]) -> bool {
             // `**` does not descend into hidden directories.
             let enter = parts.split_first().filter(|(part, _)| !part.starts_with(b"."));
             path_matches(rest, parts)
-                || enter.is_some_and(|(_, below)| path_matches(pattern, below))
+                || enter.is_some_and(|(_, remaining)| path_matches(pattern, remaining))
         }
-        (Some((first, rest)), Some((part, below))) => {
-            matches(first, part) && path_matches(rest, below)
+        (Some((first, rest)), Some((part, remaining))) => {
+            matches(first, part) && path_matches(rest, remaining)
         }
         _ => false,
     }
@@ -108,28 +107,28 @@ fn matches(pattern: &[u8], name: &[u8]) -> bool {
     }
     // On a mismatch, backtrack to the last star and let it consume one more byte. Earlier stars
     // never need to be revisited.
-    let (mut at_pattern, mut at_name) = (0, 0);
+    let (mut pattern_pos, mut name_pos) = (0, 0);
     let mut last_star: Option<(usize, usize)> = None;
     loop {
-        let rest = pattern.get(at_pattern..).unwrap_or_default();
-        let next = name.get(at_name).copied();
+        let rest = pattern.get(pattern_pos..).unwrap_or_default();
+        let next = name.get(name_pos).copied();
         if let Some(b'*') = rest.first() {
-            last_star = Some((at_pattern + 1, at_name));
-            at_pattern += 1;
+            last_star = Some((pattern_pos + 1, name_pos));
+            pattern_pos += 1;
             continue;
         }
         if let Some(length) = next.and_then(|byte| one(rest, byte)) {
-            at_pattern += length;
-            at_name += 1;
+            pattern_pos += length;
+            name_pos += 1;
             continue;
         }
         if rest.is_empty() && next.is_none() {
             return true;
         }
         match last_star {
-            Some((after_star, taken)) if taken < name.len() => {
-                last_star = Some((after_star, taken + 1));
-                (at_pattern, at_name) = (after_star, taken + 1);
+            Some((after_star, consumed)) if consumed < name.len() => {
+                last_star = Some((after_star, consumed + 1));
+                (pattern_pos, name_pos) = (after_star, consumed + 1);
             }
             _ => return false,
         }
@@ -162,17 +161,17 @@ fn in_set(inner: &[u8], byte: u8) -> bool {
         [b'!', rest @ ..] => (true, rest),
         _ => (false, inner),
     };
-    let mut found = false;
+    let mut is_match = false;
     while let [first, after @ ..] = rest {
         if let [b'-', last, after @ ..] = after {
-            found |= (*first..=*last).contains(&byte);
+            is_match |= (*first..=*last).contains(&byte);
             rest = after;
         } else {
-            found |= *first == byte;
+            is_match |= *first == byte;
             rest = after;
         }
     }
-    found != negated
+    is_match != negated
 }
 
 #[cfg(test)]
@@ -180,8 +179,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_match_as_in_a_shell() {
-        let yes = [
+    fn matches_like_a_shell() {
+        let matching = [
             ("*", "a"),
             ("*.txt", "a.txt"),
             ("pg-*.txt", "pg-.txt"),
@@ -195,10 +194,10 @@ mod tests {
             ("**", "a"),
             ("*", "\u{e4}"),
         ];
-        for (pattern, name) in yes {
+        for (pattern, name) in matching {
             assert!(matches(pattern.as_bytes(), name.as_bytes()), "{pattern} {name}");
         }
-        let no = [
+        let non_matching = [
             ("*", ".hidden"),
             ("?", ""),
             ("?", "ab"),
@@ -207,25 +206,25 @@ mod tests {
             ("a*b", "a"),
             ("a", "A"),
         ];
-        for (pattern, name) in no {
+        for (pattern, name) in non_matching {
             assert!(!matches(pattern.as_bytes(), name.as_bytes()), "{pattern} {name}");
         }
     }
 
     #[test]
-    fn paths_are_spelled_as_the_pattern_spells_them() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().to_str().unwrap();
+    fn matches_keep_pattern_spelling() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().to_str().unwrap();
         for name in ["a/x.txt", "a/y.txt", "b/x.txt", "b/c/x.txt", "b/.x.txt"] {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, "").unwrap();
         }
-        let check = |pattern: &str, expect: &[&str]| {
-            let found = expand(format!("{root}/{pattern}").as_bytes()).unwrap();
-            let expect: Vec<Vec<u8>> =
-                expect.iter().map(|name| format!("{root}/{name}").into_bytes()).collect();
-            assert_eq!(found, expect, "{pattern}");
+        let check = |pattern: &str, expected: &[&str]| {
+            let paths = expand(format!("{root}/{pattern}").as_bytes()).unwrap();
+            let expected: Vec<Vec<u8>> =
+                expected.iter().map(|name| format!("{root}/{name}").into_bytes()).collect();
+            assert_eq!(paths, expected, "{pattern}");
         };
         check("a/*.txt", &["a/x.txt", "a/y.txt"]);
         check("./a/[x]*", &["./a/x.txt"]);

@@ -35,7 +35,8 @@ const PIECE_BYTES: u64 = 4096;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct InputIdentity {
     /// The base directory for relative names, or empty for the current directory.
-    folder: Vec<u8>,
+    #[serde(rename = "folder")]
+    base_dir: Vec<u8>,
     /// The checksum of each file's name and its sample, by input file index.
     samples: BTreeMap<u32, (u32, u32)>,
 }
@@ -43,8 +44,8 @@ pub(crate) struct InputIdentity {
 impl InputIdentity {
     /// Uses the current directory as the base directory, and takes no samples.
     pub(crate) fn here() -> Self {
-        let folder = logical_current_dir().map(PathBuf::into_os_string).unwrap_or_default();
-        Self { folder: folder.into_vec(), samples: BTreeMap::new() }
+        let dir = logical_current_dir().map(PathBuf::into_os_string).unwrap_or_default();
+        Self { base_dir: dir.into_vec(), samples: BTreeMap::new() }
     }
 
     /// Returns a copy with samples of all files. Objects need none, because all machines read the
@@ -64,15 +65,15 @@ impl InputIdentity {
                 samples.insert(part.file, (crc32c::crc32c(&part.name), sample(&source, bytes)?));
             }
         }
-        Ok(Self { folder: self.folder.clone(), samples })
+        Ok(Self { base_dir: self.base_dir.clone(), samples })
     }
 
     /// Resolves `name` against the base directory.
     fn find(&self, name: &[u8]) -> Vec<u8> {
-        if self.folder.is_empty() || is_url(name) || name.starts_with(b"/") {
+        if self.base_dir.is_empty() || is_url(name) || name.starts_with(b"/") {
             return name.to_vec();
         }
-        path_of(&self.folder).join(path_of(name)).into_os_string().into_vec()
+        path_of(&self.base_dir).join(path_of(name)).into_os_string().into_vec()
     }
 }
 
@@ -80,32 +81,32 @@ impl InputIdentity {
 /// different targets on another machine.
 pub(crate) fn logical_current_dir() -> io::Result<PathBuf> {
     let real = env::current_dir()?;
-    let identity = |folder: &Path| fs::metadata(folder).map(|of| (of.dev(), of.ino()));
-    let named = env::var_os("PWD").map(PathBuf::from).filter(|named| named.is_absolute());
-    let same = named.filter(|named| identity(named).ok() == identity(&real).ok());
+    let identity = |dir: &Path| fs::metadata(dir).map(|metadata| (metadata.dev(), metadata.ino()));
+    let logical = env::var_os("PWD").map(PathBuf::from).filter(|logical| logical.is_absolute());
+    let same = logical.filter(|logical| identity(logical).ok() == identity(&real).ok());
     Ok(same.unwrap_or(real))
 }
 
 /// Computes the sampled checksum of a file's first `bytes` bytes.
 fn sample(source: &InputSource, bytes: u64) -> io::Result<u32> {
     let mut checksum = 0;
-    let mut room = vec![0; PIECE_BYTES as usize];
+    let mut buf = vec![0; PIECE_BYTES as usize];
     for piece in 0..PIECES {
         let offset = if bytes <= PIECES * PIECE_BYTES {
             piece * PIECE_BYTES
         } else {
             // The first piece is at the start of the file, and the last one at its end.
-            let place = u128::from(bytes - PIECE_BYTES) * u128::from(piece);
-            u64::try_from(place / u128::from(PIECES - 1)).unwrap_or(0)
+            let scaled = u128::from(bytes - PIECE_BYTES) * u128::from(piece);
+            u64::try_from(scaled / u128::from(PIECES - 1)).unwrap_or(0)
         };
         let mut filled = 0;
-        while let Some(rest) = room.get_mut(filled..).filter(|rest| !rest.is_empty()) {
+        while let Some(rest) = buf.get_mut(filled..).filter(|rest| !rest.is_empty()) {
             match source.read_before(bytes, rest, offset + filled as u64)? {
                 0 => break,
                 read => filled += read,
             }
         }
-        checksum = crc32c::crc32c_append(checksum, room.get(..filled).unwrap_or_default());
+        checksum = crc32c::crc32c_append(checksum, buf.get(..filled).unwrap_or_default());
     }
     Ok(checksum)
 }
@@ -125,8 +126,8 @@ impl InputFiles {
         Self::of(InputIdentity::default().sampled(maps).unwrap_or_default())
     }
 
-    pub(crate) fn of(originals: InputIdentity) -> Self {
-        Self { originals, seen: Mutex::default() }
+    pub(crate) fn of(identity: InputIdentity) -> Self {
+        Self { originals: identity, seen: Mutex::default() }
     }
 
     /// Opens a part's file and returns it with its length. If the file has only grown, returns the
@@ -137,20 +138,22 @@ impl InputFiles {
     pub(super) fn open(&self, part: &Part) -> io::Result<(InputSource, u64)> {
         let name = self.originals.find(&part.name);
         let (source, bytes) = InputSource::open(&name).map_err(|error| {
-            let named = name == part.name;
-            let why = || format!("{}: {error}", String::from_utf8_lossy(&name));
-            if named { error } else { io::Error::new(error.kind(), why()) }
+            let is_same_name = name == part.name;
+            let message = || format!("{}: {error}", String::from_utf8_lossy(&name));
+            if is_same_name { error } else { io::Error::new(error.kind(), message()) }
         })?;
         let version = source.version()?;
-        let known = {
+        let previous = {
             let seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
             seen.get(&part.name).cloned()
         };
         // A log may grow during the job. It is read up to its planned length.
         let has_grown = source.is_file() && bytes > part.file_bytes;
-        match known {
-            Some(known) if known == version => return Ok((source, bytes.min(part.file_bytes))),
-            Some(known) if !(has_grown && known.is_same_file(&version)) => {
+        match previous {
+            Some(previous) if previous == version => {
+                return Ok((source, bytes.min(part.file_bytes)));
+            }
+            Some(previous) if !(has_grown && previous.is_same_file(&version)) => {
                 return Err(io::Error::other("the file changed during the job"));
             }
             _ => {}
@@ -158,22 +161,22 @@ impl InputFiles {
         let expected = self.originals.samples.get(&part.file);
         let expected = expected.filter(|(name, _)| *name == crc32c::crc32c(&part.name));
         // If the file cannot be verified, return its actual length. The reader rejects a mismatch.
-        let is_known = match expected.filter(|_| bytes >= part.file_bytes) {
+        let is_verified = match expected.filter(|_| bytes >= part.file_bytes) {
             Some((_, expected)) if sample(&source, part.file_bytes)? == *expected => true,
             Some(_) if has_grown => {
                 return Err(io::Error::other("the file changed during the job"));
             }
             Some(_) => {
                 let name = String::from_utf8_lossy(&name).into_owned();
-                let why =
+                let message =
                     format!("{name} differs from the file on the machine that submitted the job");
-                return Err(io::Error::other(why));
+                return Err(io::Error::other(message));
             }
             None => false,
         };
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
         seen.insert(part.name.clone(), version);
-        Ok((source, if is_known { part.file_bytes } else { bytes }))
+        Ok((source, if is_verified { part.file_bytes } else { bytes }))
     }
 }
 
@@ -190,16 +193,16 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_the_same_file_and_another_file_of_its_length_is_not() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn accepts_copy_and_rejects_different_content() {
+        let dir = tempfile::tempdir().expect("temp dir");
         for bytes in [10, 100_000, 1_000_000] {
-            let path = folder.path().join("file");
-            let text: Vec<u8> = (0..bytes).map(|at| b'a' + (at % 23) as u8).collect();
+            let path = dir.path().join("file");
+            let text: Vec<u8> = (0..bytes).map(|index| b'a' + (index % 23) as u8).collect();
             fs::write(&path, &text).expect("written");
             let task = task(&path);
-            let originals =
+            let identity =
                 InputIdentity::here().sampled(std::slice::from_ref(&task)).expect("read");
-            let open = || InputFiles::of(originals.clone()).open(&task.parts[0]).map(drop);
+            let open = || InputFiles::of(identity.clone()).open(&task.parts[0]).map(drop);
             open().expect("the file itself");
             fs::remove_file(&path).expect("removed");
             fs::write(&path, &text).expect("written");
@@ -208,35 +211,34 @@ mod tests {
                 let mut other = text.clone();
                 other[change] = b'z';
                 fs::write(&path, other).expect("written");
-                let error = open().expect_err("another file");
+                let error = open().expect_err("file differs");
                 assert!(error.to_string().contains("differs from the file"), "{error}");
             }
         }
     }
 
     #[test]
-    fn relative_names_begin_in_the_folder_of_the_job() {
-        let originals = InputIdentity { folder: b"/data/x".to_vec(), samples: BTreeMap::new() };
-        for (name, found) in [
+    fn resolves_names_against_base_dir() {
+        let identity = InputIdentity { base_dir: b"/data/x".to_vec(), samples: BTreeMap::new() };
+        for (name, resolved) in [
             ("in/a", "/data/x/in/a"),
             ("../a", "/data/x/../a"),
             ("/a", "/a"),
             ("file:///a", "file:///a"),
             ("s3://b/a", "s3://b/a"),
         ] {
-            assert_eq!(originals.find(name.as_bytes()), found.as_bytes());
+            assert_eq!(identity.find(name.as_bytes()), resolved.as_bytes());
         }
     }
 
     #[test]
-    fn a_log_that_grows_is_read_up_to_its_length() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("log");
+    fn reads_growing_file_to_planned_length() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join("log");
         fs::write(&path, "one\ntwo\n").expect("written");
         let task = task(&path);
-        let originals =
-            InputIdentity::default().sampled(std::slice::from_ref(&task)).expect("read");
-        let files = InputFiles::of(originals);
+        let identity = InputIdentity::default().sampled(std::slice::from_ref(&task)).expect("read");
+        let files = InputFiles::of(identity);
         let lines = || -> Result<Vec<u8>, String> {
             let mut reader = BatchReader::open_of(&files, &task.parts[0], 0, 1000)
                 .map_err(|error| format!("{error:?}"))?;
@@ -253,21 +255,21 @@ mod tests {
             assert_eq!(lines().expect("read"), b"one\ntwo\n");
         }
         fs::write(&path, "another one that is longer\n").expect("written");
-        assert!(lines().expect_err("another file").contains("changed"));
+        assert!(lines().expect_err("file differs").contains("changed"));
     }
 
     #[test]
-    fn a_file_that_is_changed_between_two_looks_is_refused() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("file");
+    fn rejects_file_replaced_between_opens() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let path = dir.path().join("file");
         fs::write(&path, "one\n").expect("written");
         let task = task(&path);
         let files = InputFiles::default();
         files.open(&task.parts[0]).map(drop).expect("opened");
         files.open(&task.parts[0]).map(drop).expect("opened again");
-        fs::write(folder.path().join("new"), "two\n").expect("written");
-        fs::rename(folder.path().join("new"), &path).expect("replaced");
-        let error = files.open(&task.parts[0]).map(drop).expect_err("it is another one");
+        fs::write(dir.path().join("new"), "two\n").expect("written");
+        fs::rename(dir.path().join("new"), &path).expect("replaced");
+        let error = files.open(&task.parts[0]).map(drop).expect_err("file was replaced");
         assert!(error.to_string().contains("changed"), "{error}");
     }
 }

@@ -58,19 +58,19 @@ fn add_input(input: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError>
 
 /// Adds a single object, the objects under a prefix, or the objects that match a pattern.
 fn add_objects(url: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
-    let found = match find_objects(url) {
+    let objects = match find_objects(url) {
         Err(InputError::Absent(_) | InputError::NoMatch(_)) if url != trim_slashes(url) => {
             find_objects(&trim_slashes(url))
         }
-        found => found,
+        objects => objects,
     };
-    files.extend(found?.into_iter().map(|(name, bytes)| InputFile::named(name, bytes)));
+    files.extend(objects?.into_iter().map(|(name, bytes)| InputFile::named(name, bytes)));
     Ok(())
 }
 
 /// Removes redundant slashes before and after the URL's key.
 fn trim_slashes(url: &[u8]) -> Vec<u8> {
-    let host = memchr::memmem::find(url, b"://").map_or(0, |at| at + 3);
+    let host = memchr::memmem::find(url, b"://").map_or(0, |index| index + 3);
     let rest = url.get(host..).unwrap_or_default();
     let end = host + memchr::memchr(b'/', rest).unwrap_or(rest.len());
     let (host, mut key) = url.split_at_checked(end).unwrap_or((url, b""));
@@ -89,39 +89,40 @@ fn find_objects(url: &[u8]) -> Result<Vec<(Vec<u8>, u64)>, InputError> {
     let is_pattern = glob::is_pattern(url);
     if !url.ends_with(b"/") {
         // As with files, an exact match wins even if the name looks like a pattern.
-        match Place::exactly(url).and_then(|place| place.length()) {
+        match Place::exactly(url).and_then(|location| location.length()) {
             Ok(Some(bytes)) => return Ok(vec![(url.to_vec(), bytes)]),
             Err(error) if !is_pattern => return Err(failed(error)),
             _ => {}
         }
     }
-    let list = |folder: &[u8]| {
-        let folder = folder.strip_suffix(b"/").unwrap_or(folder);
-        Place::exactly(folder).and_then(|place| place.list()).map_err(failed)
+    let list = |dir: &[u8]| {
+        let dir = dir.strip_suffix(b"/").unwrap_or(dir);
+        Place::exactly(dir).and_then(|location| location.list()).map_err(failed)
     };
     if !is_pattern {
         let mut prefix = url.strip_suffix(b"/").unwrap_or(url).to_vec();
         prefix.push(b'/');
-        let below = list(url)?.into_iter().filter(|(name, _)| {
+        let children = list(url)?.into_iter().filter(|(name, _)| {
             name.strip_prefix(prefix.as_slice()).is_some_and(|rest| {
                 let mut parts = rest.split(|byte| *byte == b'/');
                 !parts.any(|part| part.starts_with(b".") || part.starts_with(b"_"))
             })
         });
-        let below: Vec<_> = below.collect();
-        return if below.is_empty() {
+        let children: Vec<_> = children.collect();
+        return if children.is_empty() {
             Err(InputError::Absent(display_name(url)))
         } else {
-            Ok(below)
+            Ok(children)
         };
     }
-    let wild = url.iter().position(|byte| glob::is_pattern(&[*byte])).unwrap_or(url.len());
-    let literal = url.get(..wild).unwrap_or_default();
-    let folder = literal.iter().rposition(|byte| *byte == b'/').map_or(0, |at| at + 1);
-    let (folder, pattern) = url.split_at_checked(folder).unwrap_or((url, b""));
+    let first_wildcard =
+        url.iter().position(|byte| glob::is_pattern(&[*byte])).unwrap_or(url.len());
+    let literal = url.get(..first_wildcard).unwrap_or_default();
+    let dir = literal.iter().rposition(|byte| *byte == b'/').map_or(0, |index| index + 1);
+    let (dir, pattern) = url.split_at_checked(dir).unwrap_or((url, b""));
     let pattern: Vec<&[u8]> = pattern.split(|byte| *byte == b'/').collect();
-    let matching = list(folder)?.into_iter().filter(|(name, _)| {
-        name.strip_prefix(folder).is_some_and(|rest| {
+    let matching = list(dir)?.into_iter().filter(|(name, _)| {
+        name.strip_prefix(dir).is_some_and(|rest| {
             let parts: Vec<&[u8]> = rest.split(|byte| *byte == b'/').collect();
             glob::path_matches(&pattern, &parts)
         })
@@ -196,10 +197,10 @@ pub fn first_without_utf8(files: &[InputFile]) -> Option<&InputFile> {
     })
 }
 
-fn add_directory(folder: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
-    let unreadable = |source| InputError::Unreadable { name: display_name(folder), source };
+fn add_directory(dir: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputError> {
+    let unreadable = |source| InputError::Unreadable { name: display_name(dir), source };
     let mut names = Vec::new();
-    for entry in fs::read_dir(path_of(folder)).map_err(unreadable)? {
+    for entry in fs::read_dir(path_of(dir)).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name().as_bytes().to_vec();
         if !name.starts_with(b".") && !name.starts_with(b"_") {
             names.push(name);
@@ -207,7 +208,7 @@ fn add_directory(folder: &[u8], files: &mut Vec<InputFile>) -> Result<(), InputE
     }
     names.sort_unstable();
     for name in names {
-        let mut path = folder.to_vec();
+        let mut path = dir.to_vec();
         if !path.ends_with(b"/") {
             path.push(b'/');
         }
@@ -229,29 +230,29 @@ mod tests {
     use crate::input_plan::Codec;
 
     #[test]
-    fn folders_are_walked_in_byte_order_without_hidden_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().to_str().unwrap();
-        fs::create_dir(folder.path().join("in")).unwrap();
-        fs::create_dir(folder.path().join("in/b")).unwrap();
+    fn lists_directories_in_order_without_hidden_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().to_str().unwrap();
+        fs::create_dir(dir.path().join("in")).unwrap();
+        fs::create_dir(dir.path().join("in/b")).unwrap();
         for name in ["in/c", "in/a.gz", "in/b/x.zst", "in/_SUCCESS", "in/.hidden"] {
-            let mark: &[u8] = if name.ends_with("gz") { b"\x1f\x8b\x08" } else { b"123" };
-            fs::write(folder.path().join(name), mark).unwrap();
+            let content: &[u8] = if name.ends_with("gz") { b"\x1f\x8b\x08" } else { b"123" };
+            fs::write(dir.path().join(name), content).unwrap();
         }
         let files = list(&[format!("{root}/in")]).unwrap();
-        let found: Vec<(String, Codec)> =
+        let actual: Vec<(String, Codec)> =
             files.iter().map(|file| (display_name(&file.name), file.codec)).collect();
-        let expect = [("a.gz", Codec::Gzip), ("b/x.zst", Codec::Plain), ("c", Codec::Plain)];
-        let expect: Vec<(String, Codec)> =
-            expect.map(|(name, codec)| (format!("{root}/in/{name}"), codec)).to_vec();
-        assert_eq!(found, expect);
+        let expected = [("a.gz", Codec::Gzip), ("b/x.zst", Codec::Plain), ("c", Codec::Plain)];
+        let expected: Vec<(String, Codec)> =
+            expected.map(|(name, codec)| (format!("{root}/in/{name}"), codec)).to_vec();
+        assert_eq!(actual, expected);
         assert_eq!(files[0].bytes, 3);
     }
 
     #[test]
-    fn what_is_not_there_is_an_error_that_names_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().to_str().unwrap();
+    fn missing_input_error_names_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().to_str().unwrap();
         let message = |input: String| list(&[input]).unwrap_err().to_string();
         assert_eq!(message(format!("{root}/x")), format!("there is no {root}/x"));
         assert_eq!(message(format!("{root}/*.txt")), format!("nothing matches {root}/*.txt"));
@@ -260,9 +261,9 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_a_bracket_in_its_name_is_that_file() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = format!("{}/a[1].txt", folder.path().to_str().unwrap());
+    fn literal_name_wins_over_pattern() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = format!("{}/a[1].txt", dir.path().to_str().unwrap());
         fs::write(&path, "").unwrap();
         assert_eq!(list(&[&path]).unwrap()[0].name, path.as_bytes());
     }

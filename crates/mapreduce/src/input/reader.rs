@@ -30,14 +30,14 @@ enum Stream {
 }
 
 impl Stream {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         loop {
             let read = match self {
                 Stream::Plain { file, position, end } => {
-                    let read = file.read_before(*end, room, *position);
+                    let read = file.read_before(*end, buf, *position);
                     read.inspect(|read| *position += *read as u64)
                 }
-                Stream::Decoded(reader) => reader.read(room),
+                Stream::Decoded(reader) => reader.read(buf),
             };
             match read {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -91,7 +91,7 @@ impl<'a> BatchReader<'a> {
         record_bytes_max: usize,
     ) -> Result<BatchReader<'a>, TaskError> {
         let failed = |source| input_error(part, source);
-        let whole = |stream| BatchReader {
+        let unsplit_reader = |stream| BatchReader {
             part,
             task,
             stream,
@@ -107,7 +107,7 @@ impl<'a> BatchReader<'a> {
         };
         if let Some(range) = &part.keys {
             let reader = KeysReader::open(&part.name, range.clone()).map_err(failed)?;
-            return Ok(whole(Stream::Decoded(Box::new(reader))));
+            return Ok(unsplit_reader(Stream::Decoded(Box::new(reader))));
         }
         let (file, bytes) = files.open(part).map_err(failed)?;
         if bytes != part.file_bytes {
@@ -118,13 +118,13 @@ impl<'a> BatchReader<'a> {
         }
         if part.codec != Codec::Plain {
             let stream = decoded(part, file, record_bytes_max).map_err(failed)?;
-            return Ok(whole(stream));
+            return Ok(unsplit_reader(stream));
         }
         // Start one byte early, to see whether the part begins at the start of a line.
-        let from = part.start.saturating_sub(1);
-        let stream = Stream::Plain { file, position: from, end: bytes };
-        let (offset, end, skipping) = (from, part.end, part.start > 0);
-        Ok(BatchReader { offset, end, skipping, ..whole(stream) })
+        let position = part.start.saturating_sub(1);
+        let stream = Stream::Plain { file, position: position, end: bytes };
+        let (offset, end, skipping) = (position, part.end, part.start > 0);
+        Ok(BatchReader { offset, end, skipping, ..unsplit_reader(stream) })
     }
 
     /// Detects the format after the first read, and switches to a decoder if necessary. Objects are
@@ -132,19 +132,19 @@ impl<'a> BatchReader<'a> {
     fn detect_format(&mut self) -> Result<(), TaskError> {
         let failed = |source| input_error(self.part, source);
         let head = self.buffer.get(..self.filled).unwrap_or_default();
-        let kind = recognise(&self.part.name, head).map_err(failed)?;
-        if kind == FileFormat::Plain {
+        let format = recognise(&self.part.name, head).map_err(failed)?;
+        if format == FileFormat::Plain {
             return Ok(());
         }
         if self.end < self.part.file_bytes {
-            let why = format!(
-                "the file was split but is not plain text ({kind:?})\nhint: add an extension (.gz, .zst), \
-                 or use a larger --split-size"
+            let message = format!(
+                "the file was split but is not plain text ({format:?})\nhint: add an extension \
+                 (.gz, .zst), or use a larger --split-size"
             );
-            return Err(failed(io::Error::other(why)));
+            return Err(failed(io::Error::other(message)));
         }
-        let nothing = Stream::Decoded(Box::new(io::empty()));
-        if let Stream::Plain { file, .. } = mem::replace(&mut self.stream, nothing) {
+        let empty = Stream::Decoded(Box::new(io::empty()));
+        if let Stream::Plain { file, .. } = mem::replace(&mut self.stream, empty) {
             self.stream = decoded(self.part, file, self.record_bytes_max).map_err(failed)?;
         }
         (self.filled, self.end) = (0, u64::MAX);
@@ -250,13 +250,13 @@ impl<'a> BatchReader<'a> {
         if self.filled == self.buffer.len() {
             self.grow()?;
         }
-        let room = self.buffer.get_mut(self.filled..).unwrap_or_default();
-        let read = self.stream.read(room).map_err(|source| input_error(self.part, source))?;
-        let is_beginning = self.offset == 0 && self.filled == 0;
+        let buf = self.buffer.get_mut(self.filled..).unwrap_or_default();
+        let read = self.stream.read(buf).map_err(|source| input_error(self.part, source))?;
+        let is_first_read = self.offset == 0 && self.filled == 0;
         self.filled += read;
         self.at_end_of_file = read == 0;
         match self.stream {
-            Stream::Plain { .. } if is_beginning => self.detect_format(),
+            Stream::Plain { .. } if is_first_read => self.detect_format(),
             _ => Ok(()),
         }
     }
@@ -264,17 +264,17 @@ impl<'a> BatchReader<'a> {
     /// Grows the buffer for a line that does not fit.
     fn grow(&mut self) -> Result<(), TaskError> {
         // Allow for the newline.
-        let most = self.record_bytes_max + 1;
+        let capacity_max = self.record_bytes_max + 1;
         let length = self.buffer.len();
-        if length >= most {
+        if length >= capacity_max {
             let file = String::from_utf8_lossy(&self.part.name).into_owned();
             let place = RecordPlace { file, offset: self.offset };
             let limit = self.record_bytes_max as u64;
             return Err(TaskError::RecordTooLarge { place, limit });
         }
-        let more = length.min(most - length);
-        self.buffer.reserve_exact(more);
-        self.buffer.resize(length + more, 0);
+        let growth = length.min(capacity_max - length);
+        self.buffer.reserve_exact(growth);
+        self.buffer.resize(length + growth, 0);
         Ok(())
     }
 }
@@ -287,8 +287,8 @@ fn decoded(part: &Part, file: InputSource, record_bytes_max: usize) -> io::Resul
     let mut head = vec![0; HEAD_BYTES];
     let read = file.read_at(&mut head, 0)?;
     // An object's planned codec is only based on its name, so detect the format here.
-    let kind = recognise(&part.name, head.get(..read).unwrap_or_default())?;
-    let mut text: Box<dyn Read + Send> = if kind == FileFormat::Zip {
+    let format = recognise(&part.name, head.get(..read).unwrap_or_default())?;
+    let mut text: Box<dyn Read + Send> = if format == FileFormat::Zip {
         let archive = Zip::open(file, part.file_bytes)?;
         Box::new(Files::new(archive, move |file| unpack(b"", file, window)))
     } else {
@@ -300,9 +300,9 @@ fn decoded(part: &Part, file: InputSource, record_bytes_max: usize) -> io::Resul
     if matches!(part.codec, Codec::Latin1 | Codec::Returns) {
         let mut head = Vec::new();
         (&mut text).take(RETURNS_BYTES).read_to_end(&mut head)?;
-        let returns = has_only_returns(&head);
+        let has_cr = has_only_returns(&head);
         text = Box::new(io::Cursor::new(head).chain(text));
-        if returns {
+        if has_cr {
             text = Box::new(CrToLf(text));
         }
     }
@@ -347,43 +347,43 @@ mod tests {
         lines
     }
 
-    fn stored(folder: &tempfile::TempDir, name: &str, bytes: &[u8]) -> String {
-        let path = folder.path().join(name);
+    fn stored(dir: &tempfile::TempDir, name: &str, bytes: &[u8]) -> String {
+        let path = dir.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         path.to_str().unwrap().to_owned()
     }
 
     proptest! {
         #[test]
-        fn every_line_is_read_once_wherever_the_cuts_are(
+        fn reads_each_line_once_for_any_split(
             bytes in prop::collection::vec(prop::sample::select(&b"\n\n\nab\r\0\xff"[..]), 0..300),
             split_bytes in 1_u64..320,
         ) {
-            let folder = tempfile::tempdir().unwrap();
-            let path = stored(&folder, "f", &bytes);
+            let dir = tempfile::tempdir().unwrap();
+            let path = stored(&dir, "f", &bytes);
             prop_assert_eq!(read(&path, split_bytes, 1000), expected(&bytes));
         }
     }
 
     #[test]
-    fn lines_longer_than_the_buffer_are_read_whole() {
-        let folder = tempfile::tempdir().unwrap();
+    fn reads_lines_longer_than_buffer() {
+        let dir = tempfile::tempdir().unwrap();
         let mut bytes = vec![b'x'; 3 * CHUNK_BYTES];
         bytes.extend_from_slice(b"\nshort\n");
         bytes.extend(vec![b'y'; CHUNK_BYTES + 1]);
-        let path = stored(&folder, "f", &bytes);
+        let path = stored(&dir, "f", &bytes);
         for split_bytes in [CHUNK_BYTES as u64 - 1, 1 << 20, 1 << 30] {
             assert_eq!(read(&path, split_bytes, 4 * CHUNK_BYTES), expected(&bytes));
         }
     }
 
     #[test]
-    fn a_line_of_the_most_bytes_is_read_and_a_longer_one_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
+    fn enforces_record_size_limit() {
+        let dir = tempfile::tempdir().unwrap();
         let mut bytes = b"ok\n".to_vec();
         bytes.extend(vec![b'x'; 100]);
         bytes.push(b'\n');
-        let path = stored(&folder, "f", &bytes);
+        let path = stored(&dir, "f", &bytes);
         assert_eq!(read(&path, 1000, 100), expected(&bytes));
         let task = plan(&list(&[&path]).unwrap(), 1000).remove(0);
         let mut reader = BatchReader::open(&task.parts[0], 0, 99).unwrap();
@@ -401,33 +401,33 @@ mod tests {
     }
 
     #[test]
-    fn compressed_files_are_read_also_with_several_members() {
-        let folder = tempfile::tempdir().unwrap();
+    fn reads_multi_member_compressed_files() {
+        let dir = tempfile::tempdir().unwrap();
         let text: Vec<u8> = (0..50_000).flat_map(|n| format!("line {n}\n").into_bytes()).collect();
-        let (one, two) = text.split_at(100_001);
+        let (first, second) = text.split_at(100_001);
         let gzip = |bytes: &[u8]| {
             let mut encoder =
                 flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
             encoder.write_all(bytes).unwrap();
             encoder.finish().unwrap()
         };
-        let path = stored(&folder, "f.gz", &[gzip(one), gzip(two)].concat());
+        let path = stored(&dir, "f.gz", &[gzip(first), gzip(second)].concat());
         assert_eq!(read(&path, 1000, 1000), expected(&text));
         let zstd = |bytes: &[u8]| zstd::encode_all(bytes, 3).unwrap();
-        let path = stored(&folder, "f.zst", &[zstd(one), zstd(two)].concat());
+        let path = stored(&dir, "f.zst", &[zstd(first), zstd(second)].concat());
         assert_eq!(read(&path, 1000, 1000), expected(&text));
     }
 
     #[test]
-    fn a_damaged_or_cut_compressed_file_is_an_error() {
-        let folder = tempfile::tempdir().unwrap();
+    fn rejects_truncated_compressed_file() {
+        let dir = tempfile::tempdir().unwrap();
         let text: Vec<u8> = (0..5000).flat_map(|n| format!("line {n}\n").into_bytes()).collect();
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
         encoder.write_all(&text).unwrap();
         let gzip = encoder.finish().unwrap();
         let zstd = zstd::encode_all(&text[..], 3).unwrap();
         for (name, bytes) in [("f.gz", gzip), ("f.zst", zstd)] {
-            let path = stored(&folder, name, &bytes[..bytes.len() - 5]);
+            let path = stored(&dir, name, &bytes[..bytes.len() - 5]);
             let task = plan(&list(&[&path]).unwrap(), 1000).remove(0);
             let read = || -> Result<(), TaskError> {
                 let mut reader = BatchReader::open(&task.parts[0], 0, 1000)?;
@@ -439,11 +439,11 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_changed_since_the_plan_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = stored(&folder, "f", b"a\n");
+    fn rejects_file_changed_since_plan() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = stored(&dir, "f", b"a\n");
         let task = plan(&list(&[&path]).unwrap(), 1000).remove(0);
-        stored(&folder, "f", b"a\nb\n");
+        stored(&dir, "f", b"a\nb\n");
         assert!(BatchReader::open(&task.parts[0], 0, 1000).is_err());
     }
 }

@@ -26,7 +26,7 @@ pub(super) enum Version {
 impl Version {
     /// Returns whether both versions have the same inode, although the content may differ.
     pub(super) fn is_same_file(&self, other: &Version) -> bool {
-        matches!((self, other), (Self::File(one, ..), Self::File(two, ..)) if one == two)
+        matches!((self, other), (Self::File(a, ..), Self::File(b, ..)) if a == b)
     }
 }
 
@@ -41,12 +41,12 @@ impl InputSource {
         if !is_url(name) {
             return Self::open_file(path_of(name));
         }
-        let place = Place::exactly(name)?;
-        if let Some(path) = place.file() {
+        let location = Place::exactly(name)?;
+        if let Some(path) = location.file() {
             return Self::open_file(path);
         }
-        let (length, tag) = place.stat()?.ok_or(io::ErrorKind::NotFound)?;
-        Ok((Self::Object { reader: ObjectReader::new(place, length, bytes), tag }, length))
+        let (length, tag) = location.stat()?.ok_or(io::ErrorKind::NotFound)?;
+        Ok((Self::Object { reader: ObjectReader::new(location, length, bytes), tag }, length))
     }
 
     fn open_file(path: &Path) -> io::Result<(Self, u64)> {
@@ -62,29 +62,29 @@ impl InputSource {
     pub(super) fn version(&self) -> io::Result<Version> {
         Ok(match self {
             Self::File(file) => {
-                let of = file.metadata()?;
-                Version::File(of.ino(), of.mtime(), of.mtime_nsec())
+                let metadata = file.metadata()?;
+                Version::File(metadata.ino(), metadata.mtime(), metadata.mtime_nsec())
             }
             Self::Object { tag, .. } => Version::Object(tag.clone()),
         })
     }
 
     /// Reads at `offset`. Returns 0 at EOF.
-    pub(crate) fn read_at(&self, room: &mut [u8], offset: u64) -> io::Result<usize> {
+    pub(crate) fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         match self {
-            Self::File(file) => file.read_at(room, offset),
-            Self::Object { reader, .. } => reader.read_at(room, offset),
+            Self::File(file) => file.read_at(buf, offset),
+            Self::Object { reader, .. } => reader.read_at(buf, offset),
         }
     }
 
     /// Reads at `offset`, but not past `end`.
-    pub(super) fn read_before(&self, end: u64, room: &mut [u8], offset: u64) -> io::Result<usize> {
-        let most =
-            usize::try_from(end.saturating_sub(offset)).unwrap_or(usize::MAX).min(room.len());
-        if most == 0 {
+    pub(super) fn read_before(&self, end: u64, buf: &mut [u8], offset: u64) -> io::Result<usize> {
+        let limit =
+            usize::try_from(end.saturating_sub(offset)).unwrap_or(usize::MAX).min(buf.len());
+        if limit == 0 {
             return Ok(0);
         }
-        self.read_at(room.get_mut(..most).unwrap_or_default(), offset)
+        self.read_at(buf.get_mut(..limit).unwrap_or_default(), offset)
     }
 }
 
@@ -107,8 +107,8 @@ impl RangeReader {
 }
 
 impl Read for RangeReader {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        let read = self.source.read_before(self.end, room, self.position)?;
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        let read = self.source.read_before(self.end, buf, self.position)?;
         self.position += read as u64;
         Ok(read)
     }

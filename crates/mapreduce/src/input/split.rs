@@ -29,13 +29,13 @@ fn cut(number: u32, file: &InputFile, split_bytes: u64, parts: &mut Vec<Part>) {
     if let Some(keys) = &file.keys {
         let ranges = keys.ranges(file.bytes.div_ceil(split_bytes));
         let count = ranges.len() as u64;
-        parts.extend((0..).zip(ranges).map(|(at, range)| Part {
+        parts.extend((0..).zip(ranges).map(|(index, range)| Part {
             file: number,
             name: file.name.clone(),
             codec: file.codec,
             file_bytes: file.bytes,
-            start: file.bytes / count * at,
-            end: if at + 1 == count { file.bytes } else { file.bytes / count * (at + 1) },
+            start: file.bytes / count * index,
+            end: if index + 1 == count { file.bytes } else { file.bytes / count * (index + 1) },
             keys: Some(range),
         }));
         return;
@@ -44,8 +44,8 @@ fn cut(number: u32, file: &InputFile, split_bytes: u64, parts: &mut Vec<Part>) {
     loop {
         let rest = file.bytes - start;
         // Let the last part be up to 10% larger, to avoid a tiny trailing split.
-        let whole = file.codec != Codec::Plain || rest <= split_bytes + split_bytes / 10;
-        let end = if whole { file.bytes } else { start + split_bytes };
+        let is_last = file.codec != Codec::Plain || rest <= split_bytes + split_bytes / 10;
+        let end = if is_last { file.bytes } else { start + split_bytes };
         parts.push(Part {
             file: number,
             name: file.name.clone(),
@@ -55,7 +55,7 @@ fn cut(number: u32, file: &InputFile, split_bytes: u64, parts: &mut Vec<Part>) {
             end,
             keys: None,
         });
-        if whole {
+        if is_last {
             return;
         }
         start = end;
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn large_files_are_cut_and_small_ones_are_not() {
+    fn splits_only_large_files() {
         assert_eq!(
             ranges(&[file("a", 250), file("b", 3), file("c", 105)], 100),
             [
@@ -119,12 +119,12 @@ mod tests {
     }
 
     #[test]
-    fn compressed_files_are_whole() {
+    fn compressed_files_are_not_split() {
         assert_eq!(ranges(&[file("a.gz", 250)], 100), [vec![(0, 0, 250)]]);
     }
 
     #[test]
-    fn many_small_files_share_tasks() {
+    fn groups_many_small_files() {
         let files: Vec<InputFile> = (0..10_000).map(|_| file("x", 1000)).collect();
         let tasks = plan(&files, SPLIT_BYTES);
         assert!((200..=300).contains(&tasks.len()), "{}", tasks.len());
@@ -135,7 +135,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_byte_is_in_one_part_in_order(
+        fn parts_cover_every_byte_in_order(
             sizes in prop::collection::vec(0_u64..5000, 0..600),
             split_bytes in 1_u64..6000,
         ) {

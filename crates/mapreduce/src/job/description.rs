@@ -28,11 +28,11 @@ pub struct Description {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     fence: Option<Fence>,
     /// The base directory and checksums with which workers locate and verify the input files.
-    #[serde(default)]
-    originals: InputIdentity,
+    #[serde(default, rename = "originals")]
+    identity: InputIdentity,
     /// Whether the output directory existed when the job was planned. If so, workers must see it.
-    #[serde(default)]
-    has_folder: bool,
+    #[serde(default, rename = "has_folder")]
+    has_output_dir: bool,
     /// The naming scheme for output files.
     #[serde(default)]
     names: Names,
@@ -42,21 +42,21 @@ impl Description {
     /// Describes a job that writes to `output`. Relative input and output paths are resolved
     /// against the current directory.
     pub fn new(application: Application, maps: Vec<MapTask>, reduces: u32, output: &Path) -> Self {
-        let has_folder = output.is_dir();
+        let has_output_dir = output.is_dir();
         let output = match logical_current_dir() {
-            Ok(folder) if !is_url(output.as_os_str().as_bytes()) => folder.join(output),
+            Ok(dir) if !is_url(output.as_os_str().as_bytes()) => dir.join(output),
             _ => output.to_path_buf(),
         };
         let output = output.into_os_string().into_vec();
-        let originals = InputIdentity::here();
+        let identity = InputIdentity::here();
         Self {
             application,
             maps,
             reduces,
             output,
             fence: None,
-            originals,
-            has_folder,
+            identity,
+            has_output_dir,
             names: Names::default(),
         }
     }
@@ -91,33 +91,33 @@ impl Description {
     /// # Errors
     /// Fails if the output store is unreachable or an input file cannot be read.
     pub fn fenced(&self) -> std::io::Result<Self> {
-        let originals = self.originals.sampled(&self.maps)?;
-        Ok(Self { fence: self.destination()?.begin()?, originals, ..self.clone() })
+        let identity = self.identity.sampled(&self.maps)?;
+        Ok(Self { fence: self.destination()?.begin()?, identity, ..self.clone() })
     }
 
     /// Returns the input file resolver for a worker.
     pub(crate) fn input_files(&self) -> InputFiles {
-        InputFiles::of(self.originals.clone())
+        InputFiles::of(self.identity.clone())
     }
 
-    /// Creates `folder`, a directory for uncommitted output under [`Description::work`]. Fails if
+    /// Creates `dir`, a directory for uncommitted output under [`Description::work`]. Fails if
     /// the driver's output directory is not visible on this machine.
-    pub(crate) fn make_work(&self, folder: &Path) -> std::io::Result<()> {
-        if self.has_folder && folder.starts_with(self.output()) && !self.output().is_dir() {
+    pub(crate) fn make_work(&self, dir: &Path) -> std::io::Result<()> {
+        if self.has_output_dir && dir.starts_with(self.output()) && !self.output().is_dir() {
             // Another machine may have just created it, and a network file system may have cached
             // its absence. Trying to create it asks the server.
             match std::fs::create_dir(self.output()) {
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-                made => {
-                    if made.is_ok() {
+                created => {
+                    if created.is_ok() {
                         std::fs::remove_dir(self.output())?;
                     }
-                    let why = "output directory not found: workers and driver must share it";
-                    return Err(std::io::Error::new(std::io::ErrorKind::NotFound, why));
+                    let message = "output directory not found: workers and driver must share it";
+                    return Err(std::io::Error::new(std::io::ErrorKind::NotFound, message));
                 }
             }
         }
-        std::fs::create_dir_all(folder)
+        std::fs::create_dir_all(dir)
     }
 
     /// Returns the number of output files.

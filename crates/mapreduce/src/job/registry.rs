@@ -24,16 +24,17 @@ impl Jobs {
         Self::default()
     }
 
-    /// Registers a job. `make` constructs it from the submitted parameters. It runs in the driver
-    /// and in each worker, so it must be deterministic.
+    /// Registers a job. `constructor` builds it from the submitted parameters. It runs in the
+    /// driver and in each worker, so it must be deterministic.
     #[must_use]
     pub fn with<J: Job + 'static>(
         mut self,
         name: &str,
-        make: impl Fn(&[u8]) -> Result<J, UserError> + Send + Sync + 'static,
+        constructor: impl Fn(&[u8]) -> Result<J, UserError> + Send + Sync + 'static,
     ) -> Self {
-        let make: Make = Box::new(move |parameters| Ok(Arc::new(Compiled(make(parameters)?))));
-        self.0.insert(name.to_owned(), make);
+        let constructor: Make =
+            Box::new(move |parameters| Ok(Arc::new(Compiled(constructor(parameters)?))));
+        self.0.insert(name.to_owned(), constructor);
         self
     }
 
@@ -46,12 +47,12 @@ impl Jobs {
         let Application::Own { name, parameters } = application else {
             return application.built_in().ok_or_else(|| TaskError::Unfit("no such job".into()));
         };
-        let make = self.0.get(name).ok_or_else(|| {
+        let constructor = self.0.get(name).ok_or_else(|| {
             TaskError::Unfit(format!(
                 "this worker has no job `{name}`\nhint: run workers from the binary that registers it"
             ))
         })?;
-        make(parameters).map_err(TaskError::from)
+        constructor(parameters).map_err(TaskError::from)
     }
 }
 
@@ -67,18 +68,18 @@ mod tests {
     use crate::apps::Grep;
 
     #[test]
-    fn a_job_is_made_of_its_name_and_its_parameters() {
+    fn constructs_job_from_name_and_parameters() {
         let jobs = Jobs::new().with("lines", |parameters| match parameters {
             b"" => Err(UserError::from("no pattern")),
             pattern => Ok(Grep::new(pattern, 1)),
         });
-        let own = |name: &str, parameters: &[u8]| Application::Own {
+        let custom = |name: &str, parameters: &[u8]| Application::Own {
             name: name.to_owned(),
             parameters: parameters.to_owned(),
         };
-        assert!(jobs.program(&own("lines", b"x")).is_ok());
-        assert!(matches!(jobs.program(&own("lines", b"")), Err(TaskError::User { .. })));
-        assert!(matches!(jobs.program(&own("words", b"x")), Err(TaskError::Unfit(_))));
+        assert!(jobs.program(&custom("lines", b"x")).is_ok());
+        assert!(matches!(jobs.program(&custom("lines", b"")), Err(TaskError::User { .. })));
+        assert!(matches!(jobs.program(&custom("words", b"x")), Err(TaskError::Unfit(_))));
         assert!(jobs.program(&Application::WordCount).is_ok());
     }
 }

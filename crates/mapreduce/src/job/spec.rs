@@ -60,9 +60,9 @@ impl Application {
             Application::Indexer => Arc::new(Compiled(Indexer)),
             Application::Grep { pattern, maps } => Arc::new(Compiled(Grep::new(pattern, *maps))),
             Application::Sort { borders } => Arc::new(Compiled(Sort::new(borders.clone()))),
-            Application::Top { most } => {
-                let most = usize::try_from(*most).unwrap_or(usize::MAX);
-                Arc::new(Compiled(Top::new(most)))
+            Application::Top { most: limit } => {
+                let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
+                Arc::new(Compiled(Top::new(limit)))
             }
             Application::Table(answer) => Arc::new((**answer).clone()),
             Application::Streaming(commands) => Arc::new(Streaming::new(commands.clone())),

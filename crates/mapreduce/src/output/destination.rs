@@ -28,7 +28,7 @@ pub enum Destination {
 /// Output that is prepared but not yet committed.
 pub(crate) enum Prepared {
     /// A file under a temporary name.
-    File { file: PathBuf, folder: PathBuf, name: String },
+    File { file: PathBuf, dir: PathBuf, name: String },
     /// An upload that is not yet completed, and thus invisible.
     Upload(Upload),
     /// Keys that are not yet written.
@@ -44,7 +44,8 @@ impl Destination {
         Self::behind(output, None)
     }
 
-    /// Like `of`, but guards writes to a Kontiki store with `fence`. Used by workers.
+    /// Like [`Destination::of`], but guards writes to a Kontiki store with `fence`. Used by
+    /// workers.
     pub(crate) fn behind(output: &Path, fence: Option<Fence>) -> io::Result<Self> {
         let bytes = output.as_os_str().as_bytes();
         if is_store(bytes) {
@@ -62,7 +63,7 @@ impl Destination {
     /// Fails if the destination cannot be listed.
     pub fn is_empty(&self) -> io::Result<bool> {
         match self {
-            Self::Folder(folder) => match fs::read_dir(folder) {
+            Self::Folder(dir) => match fs::read_dir(dir) {
                 Ok(mut entries) => Ok(entries.next().is_none()),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
                 Err(error) => Err(error),
@@ -100,9 +101,9 @@ impl Destination {
     pub(crate) fn prepare(&self, file: &Path, number: u32, names: Names) -> io::Result<Prepared> {
         let name = names.of(number);
         match self {
-            Self::Folder(folder) => {
-                let (file, folder) = (file.to_path_buf(), folder.clone());
-                Ok(Prepared::File { file, folder, name })
+            Self::Folder(dir) => {
+                let (file, dir) = (file.to_path_buf(), dir.clone());
+                Ok(Prepared::File { file, dir, name })
             }
             Self::Objects(prefix) => {
                 let upload = prefix.child(&name).upload(file)?;
@@ -120,9 +121,9 @@ impl Destination {
     /// Fails if the file cannot be written to the destination.
     pub fn add(&self, file: &Path, name: &str) -> io::Result<()> {
         match self {
-            Self::Folder(folder) => {
-                copy(file, &folder.join(name))?;
-                sync_directory(folder)
+            Self::Folder(dir) => {
+                copy(file, &dir.join(name))?;
+                sync_directory(dir)
             }
             Self::Objects(prefix) => prefix.child(name).upload(file)?.finish(),
             Self::Keys(keys) => keys.add(file, name),
@@ -145,7 +146,7 @@ impl Destination {
         for name in (0..outputs).map(|number| names.of(number)) {
             // Ignore errors: leftovers are complete files, and the job is reported as failed.
             let _ = match self {
-                Self::Folder(folder) => fs::remove_file(folder.join(name)),
+                Self::Folder(dir) => fs::remove_file(dir.join(name)),
                 Self::Objects(prefix) => prefix.child(&name).remove(),
                 Self::Keys(_) => Ok(()),
             };
@@ -155,7 +156,7 @@ impl Destination {
     /// Syncs the output directory, which makes its entries durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         match self {
-            Self::Folder(folder) => sync_directory(folder),
+            Self::Folder(dir) => sync_directory(dir),
             Self::Objects(_) | Self::Keys(_) => Ok(()),
         }
     }
@@ -175,7 +176,7 @@ impl Prepared {
                 None => Ok(()),
                 Some(_) => Err(io::Error::other("another attempt is writing the same keys")),
             },
-            Self::File { file, folder, name } => put_in_place(&file, &folder, &name).map(drop),
+            Self::File { file, dir, name } => put_in_place(&file, &dir, &name).map(drop),
             Self::Upload(upload) => upload.finish(),
         }
     }
@@ -184,9 +185,9 @@ impl Prepared {
     /// attempt needs a new grant.
     pub(crate) fn commit(self) -> io::Result<Option<Self>> {
         match self {
-            Self::File { file, folder, name } => {
-                put_in_place(&file, &folder, &name)?;
-                sync_directory(&folder).map(|()| None)
+            Self::File { file, dir, name } => {
+                put_in_place(&file, &dir, &name)?;
+                sync_directory(&dir).map(|()| None)
             }
             Self::Upload(upload) => upload.finish().map(|()| None),
             Self::Keys(keys) => Ok(keys.write()?.map(Self::Keys)),

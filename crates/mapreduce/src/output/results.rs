@@ -14,12 +14,12 @@ use crate::storage::objects::{CHUNK_BYTES, Place, is_url};
 /// # Errors
 /// Fails if the directory or prefix cannot be listed.
 pub fn outputs(output: &Path) -> io::Result<Vec<Vec<u8>>> {
-    let folder = output.as_os_str().as_bytes();
-    let paths: Vec<Vec<u8>> = if is_url(folder) {
-        let listed = Place::of(folder)?.list()?.into_iter().map(|(url, _)| url);
+    let dir = output.as_os_str().as_bytes();
+    let paths: Vec<Vec<u8>> = if is_url(dir) {
+        let listed = Place::of(dir)?.list()?.into_iter().map(|(url, _)| url);
         let depth = |url: &[u8]| url.iter().filter(|byte| **byte == b'/').count();
-        let own = depth(folder.trim_ascii_end().strip_suffix(b"/").unwrap_or(folder)) + 1;
-        listed.filter(|url| depth(url) == own).collect()
+        let direct_depth = depth(dir.trim_ascii_end().strip_suffix(b"/").unwrap_or(dir)) + 1;
+        listed.filter(|url| depth(url) == direct_depth).collect()
     } else {
         let path = |entry: io::Result<fs::DirEntry>| Ok(entry?.path().into_os_string().into_vec());
         fs::read_dir(output)?.map(path).collect::<io::Result<_>>()?
@@ -40,14 +40,14 @@ pub fn outputs(output: &Path) -> io::Result<Vec<Vec<u8>>> {
 /// Fails if reading the file or writing to `to` fails.
 pub fn copy(output: &[u8], to: &mut dyn Write) -> io::Result<()> {
     let (source, _) = InputSource::open(output)?;
-    let mut room = vec![0; (CHUNK_BYTES / 16) as usize];
+    let mut buf = vec![0; (CHUNK_BYTES / 16) as usize];
     let mut position = 0;
     loop {
-        let read = source.read_at(&mut room, position)?;
+        let read = source.read_at(&mut buf, position)?;
         if read == 0 {
             return Ok(());
         }
-        to.write_all(room.get(..read).unwrap_or_default())?;
+        to.write_all(buf.get(..read).unwrap_or_default())?;
         position += read as u64;
     }
 }
@@ -57,20 +57,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn outputs_are_read_in_the_order_of_their_numbers() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn lists_outputs_in_numeric_order() {
+        let dir = tempfile::tempdir().expect("temp dir");
         for names in [Names::Plain, Names::Padded, Names::Hadoop] {
-            let output = folder.path().join(format!("{names:?}"));
-            fs::create_dir_all(output.join("mr-out-1.d")).expect("made");
+            let output = dir.path().join(format!("{names:?}"));
+            fs::create_dir_all(output.join("mr-out-1.d")).expect("created");
             for number in [10, 9, 1000, 0] {
                 fs::write(output.join(names.of(number)), format!("{number} ")).expect("written");
             }
             for other in ["skipped-3", "mr-out-", "mr-out-+1", "part-x", "_SUCCESS"] {
                 fs::write(output.join(other), "no output").expect("written");
             }
-            for place in [output.clone(), format!("file://{}/", output.display()).into()] {
+            for location in [output.clone(), format!("file://{}/", output.display()).into()] {
                 let mut text = Vec::new();
-                for output in outputs(&place).expect("listed") {
+                for output in outputs(&location).expect("listed") {
                     copy(&output, &mut text).expect("read");
                 }
                 assert_eq!(text, b"0 9 10 1000 ", "{names:?}");

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_no_address_is_refused_before_it_is_used() {
+    async fn rejects_invalid_address() {
         for good in ["http://127.0.0.1:1", "127.0.0.1:1", "http://host:1/"] {
             assert!(connect(good, None, None).is_ok(), "{good}");
         }

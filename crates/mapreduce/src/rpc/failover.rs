@@ -54,7 +54,7 @@ impl Coordinators {
     /// Handles a failed call to the coordinator at the given index. Fails over to the next one if
     /// `code` suggests that it is unavailable, unless another caller has already done so.
     pub(crate) fn note_failure(&self, current_index: usize, code: Code) {
-        let elsewhere = matches!(
+        let should_fail_over = matches!(
             code,
             Code::Unavailable
                 | Code::DeadlineExceeded
@@ -62,7 +62,7 @@ impl Coordinators {
                 | Code::Internal
                 | Code::Cancelled
         );
-        if elsewhere {
+        if should_fail_over {
             let next = (current_index + 1) % self.clients.len();
             let _ = self.asked.compare_exchange(
                 current_index,

@@ -14,11 +14,11 @@ pub trait Fetch: Send + Sync {
     /// Fails if the output is lost or its index is corrupt.
     fn bucket(&self, map: u32, bucket: u32) -> Result<Bucket, ShuffleError>;
 
-    /// Fills `room` with the bytes at `offset` in the output of map task `map`.
+    /// Fills `buf` with the bytes at `offset` in the output of map task `map`.
     ///
     /// # Errors
     /// Fails if the whole range cannot be read.
-    fn read(&self, map: u32, offset: u64, room: &mut [u8]) -> Result<(), ShuffleError>;
+    fn read(&self, map: u32, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError>;
 }
 
 /// The maximum number of open files, well below the usual per-process limit of 1024.
@@ -38,7 +38,7 @@ impl LocalFetch {
 
     fn file(&self, map: u32) -> Result<Arc<ShuffleFile>, ShuffleError> {
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, file)) = open.iter().find(|(of, _)| *of == map) {
+        if let Some((_, file)) = open.iter().find(|(number, _)| *number == map) {
             return Ok(Arc::clone(file));
         }
         let path = self.paths.get(map as usize);
@@ -57,7 +57,7 @@ impl Fetch for LocalFetch {
         self.file(map)?.bucket(bucket)
     }
 
-    fn read(&self, map: u32, offset: u64, room: &mut [u8]) -> Result<(), ShuffleError> {
-        self.file(map)?.read(offset, room)
+    fn read(&self, map: u32, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError> {
+        self.file(map)?.read(offset, buf)
     }
 }

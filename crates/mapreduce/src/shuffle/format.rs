@@ -69,8 +69,8 @@ impl FileIdentity {
 fn put(bytes: &mut [u8], fields: &[&[u8]]) {
     let mut rest = bytes;
     for field in fields {
-        let Some((place, after)) = rest.split_at_mut_checked(field.len()) else { return };
-        place.copy_from_slice(field);
+        let Some((target, after)) = rest.split_at_mut_checked(field.len()) else { return };
+        target.copy_from_slice(field);
         rest = after;
     }
 }
@@ -142,12 +142,12 @@ impl Bucket {
     }
 }
 
-pub(super) fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+pub(super) fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    Some(u32::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
-pub(super) fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
+pub(super) fn u64_at(bytes: &[u8], offset: usize) -> Option<u64> {
+    Some(u64::from_le_bytes(*bytes.get(offset..)?.first_chunk()?))
 }
 
 /// Encodes the bucket index row for `bucket`: the offset, count and CRC of its run entries.
@@ -169,10 +169,10 @@ pub(super) fn row(
     bytes
 }
 
-/// Encodes the footer of a file of `total` bytes whose bucket index starts at `rows`.
-pub(super) fn footer(identity: &FileIdentity, rows: u64, total: u64) -> [u8; 32] {
+/// Encodes the footer of a file of `total` bytes whose bucket index starts at `rows_offset`.
+pub(super) fn footer(identity: &FileIdentity, rows_offset: u64, total: u64) -> [u8; 32] {
     let mut bytes = [0; FOOTER_BYTES as usize];
-    let fields: [&[u8]; 3] = [&rows.to_le_bytes(), &total.to_le_bytes(), &MAGIC];
+    let fields: [&[u8]; 3] = [&rows_offset.to_le_bytes(), &total.to_le_bytes(), &MAGIC];
     put(&mut bytes, &fields);
     let seed = identity.block_seed(u32::MAX, u64::MAX);
     let crc = crc32c_append(seed, bytes.get(..28).unwrap_or_default());
@@ -201,32 +201,34 @@ impl ShuffleFile {
         };
         let file = File::open(path).map_err(lost)?;
         let length = file.metadata().map_err(lost)?.len();
-        let damaged = |offset, what: &str| ShuffleError::Damaged { map, offset, what: what.into() };
+        let corrupt =
+            |offset, reason: &str| ShuffleError::Damaged { map, offset, what: reason.into() };
         if length < HEADER_BYTES + FOOTER_BYTES {
-            return Err(damaged(length, "the file is too short"));
+            return Err(corrupt(length, "the file is too short"));
         }
         let mut header = [0; HEADER_BYTES as usize];
         file.read_exact_at(&mut header, 0).map_err(lost)?;
-        let identity = decode_header(&header).map_err(|what| ShuffleError::Damaged {
+        let identity = decode_header(&header).map_err(|reason| ShuffleError::Damaged {
             map,
             offset: 0,
-            what,
+            what: reason,
         })?;
         if identity.map != map {
-            return Err(damaged(0, "the file belongs to another map task"));
+            return Err(corrupt(0, "the file belongs to another map task"));
         }
-        let at = length - FOOTER_BYTES;
-        let mut footer_found = [0; FOOTER_BYTES as usize];
-        file.read_exact_at(&mut footer_found, at).map_err(lost)?;
-        let rows = u64_at(&footer_found, 0).unwrap_or_default();
-        if footer_found != footer(&identity, rows, length) {
-            return Err(damaged(at, "invalid footer"));
+        let footer_offset = length - FOOTER_BYTES;
+        let mut stored_footer = [0; FOOTER_BYTES as usize];
+        file.read_exact_at(&mut stored_footer, footer_offset).map_err(lost)?;
+        let rows_offset = u64_at(&stored_footer, 0).unwrap_or_default();
+        if stored_footer != footer(&identity, rows_offset, length) {
+            return Err(corrupt(footer_offset, "invalid footer"));
         }
         let rows_bytes = u64::from(identity.buckets) * ROW_BYTES as u64;
-        if rows < HEADER_BYTES || rows.checked_add(rows_bytes) != Some(at) {
-            return Err(damaged(at, "invalid index offset"));
+        if rows_offset < HEADER_BYTES || rows_offset.checked_add(rows_bytes) != Some(footer_offset)
+        {
+            return Err(corrupt(footer_offset, "invalid index offset"));
         }
-        Ok(ShuffleFile { file, identity, rows })
+        Ok(ShuffleFile { file, identity, rows: rows_offset })
     }
 
     /// Returns the file's identity.
@@ -240,58 +242,58 @@ impl ShuffleFile {
     /// Returns a [`ShuffleError`] if the index is unreadable or corrupt. An out-of-range bucket
     /// number counts as corruption.
     pub fn bucket(&self, bucket: u32) -> Result<Bucket, ShuffleError> {
-        let at = self.rows + u64::from(bucket) * ROW_BYTES as u64;
+        let row_offset = self.rows + u64::from(bucket) * ROW_BYTES as u64;
         if bucket >= self.identity.buckets {
-            return Err(self.damaged(at, format!("there is no bucket {bucket}")));
+            return Err(self.damaged(row_offset, format!("there is no bucket {bucket}")));
         }
-        let mut found = [0; ROW_BYTES];
-        self.read(at, &mut found)?;
-        let offset = u64_at(&found, 0).unwrap_or_default();
-        let count = u32_at(&found, 8).unwrap_or_default();
+        let mut stored_row = [0; ROW_BYTES];
+        self.read(row_offset, &mut stored_row)?;
+        let offset = u64_at(&stored_row, 0).unwrap_or_default();
+        let count = u32_at(&stored_row, 8).unwrap_or_default();
         let length = u64::from(count) * ENTRY_BYTES as u64;
         // The row is not verified yet, so bound it by the file's size before allocating.
         if offset.checked_add(length).is_none_or(|end| end > self.rows) {
-            return Err(self.damaged(at, "invalid index row".into()));
+            return Err(self.damaged(row_offset, "invalid index row".into()));
         }
         let mut entries = vec![0; length as usize];
         self.read(offset, &mut entries)?;
-        if found != row(&self.identity, bucket, offset, &entries) {
-            return Err(self.damaged(at, "invalid index row".into()));
+        if stored_row != row(&self.identity, bucket, offset, &entries) {
+            return Err(self.damaged(row_offset, "invalid index row".into()));
         }
         let runs = entries.chunks_exact(ENTRY_BYTES).filter_map(Run::decode).collect();
         Ok(Bucket { file: self.identity, bucket, runs })
     }
 
-    /// Fills `room` with the bytes at `offset`.
+    /// Fills `buf` with the bytes at `offset`.
     ///
     /// # Errors
     /// Fails if the file is too short or cannot be read.
-    pub fn read(&self, offset: u64, room: &mut [u8]) -> Result<(), ShuffleError> {
+    pub fn read(&self, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError> {
         let map = self.identity.map;
-        self.file.read_exact_at(room, offset).map_err(|error| match error.kind() {
+        self.file.read_exact_at(buf, offset).map_err(|error| match error.kind() {
             io::ErrorKind::UnexpectedEof => self.damaged(offset, "unexpected end of file".into()),
             _ => ShuffleError::Lost { map, reason: error.to_string() },
         })
     }
 
-    fn damaged(&self, offset: u64, what: String) -> ShuffleError {
-        ShuffleError::Damaged { map: self.identity.map, offset, what }
+    fn damaged(&self, offset: u64, reason: String) -> ShuffleError {
+        ShuffleError::Damaged { map: self.identity.map, offset, what: reason }
     }
 }
 
 fn decode_header(bytes: &[u8]) -> Result<FileIdentity, String> {
-    let short = || "truncated header".to_owned();
+    let truncated = || "truncated header".to_owned();
     if !bytes.starts_with(&MAGIC) {
         return Err("not a shuffle file".into());
     }
-    let version = u32_at(bytes, 8).ok_or_else(short)?;
+    let version = u32_at(bytes, 8).ok_or_else(truncated)?;
     let identity = FileIdentity {
-        job: u64_at(bytes, 16).ok_or_else(short)?,
-        attempt: u64_at(bytes, 24).ok_or_else(short)?,
-        map: u32_at(bytes, 32).ok_or_else(short)?,
-        buckets: u32_at(bytes, 36).ok_or_else(short)?,
+        job: u64_at(bytes, 16).ok_or_else(truncated)?,
+        attempt: u64_at(bytes, 24).ok_or_else(truncated)?,
+        map: u32_at(bytes, 32).ok_or_else(truncated)?,
+        buckets: u32_at(bytes, 36).ok_or_else(truncated)?,
     };
-    let crc = u32_at(bytes, 12).ok_or_else(short)?;
+    let crc = u32_at(bytes, 12).ok_or_else(truncated)?;
     let mut cleared = bytes.to_vec();
     put(cleared.get_mut(12..16).unwrap_or_default(), &[&[0; 4]]);
     // The magic number, version and CRC have fixed offsets in all versions, so an unknown version

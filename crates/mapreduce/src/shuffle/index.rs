@@ -28,17 +28,18 @@ struct List {
 impl Index {
     /// Adds a run, which must follow all previous runs in the file.
     pub(super) fn add(&mut self, bucket: u32, run: &Run) {
-        let goes_on = |list: &List| list.bucket <= bucket && list.end == run.offset;
-        if !self.lists.last().is_some_and(goes_on) {
-            if let Some(full) = self.lists.last_mut() {
-                full.encoded.shrink_to_fit();
+        let continues = |list: &List| list.bucket <= bucket && list.end == run.offset;
+        if !self.lists.last().is_some_and(continues) {
+            if let Some(previous) = self.lists.last_mut() {
+                previous.encoded.shrink_to_fit();
             }
             self.lists.push(List { begin: run.offset, ..List::default() });
         }
         let Some(list) = self.lists.last_mut() else { return };
-        let step = u64::from(bucket - list.bucket);
+        let bucket_delta = u64::from(bucket - list.bucket);
         let (largest, blocks) = (u64::from(run.largest_block), u64::from(run.blocks));
-        let numbers = [step, run.stored_bytes, run.decoded_bytes, run.records, largest, blocks];
+        let numbers =
+            [bucket_delta, run.stored_bytes, run.decoded_bytes, run.records, largest, blocks];
         for number in numbers {
             put_varint(&mut list.encoded, number);
         }
@@ -82,8 +83,8 @@ impl Cursor<'_> {
             let Ok(decoded) = self.reader.varint() else { return };
             *number = decoded;
         }
-        let [step, stored_bytes, decoded_bytes, records, largest, blocks] = numbers;
-        self.bucket += step as u32;
+        let [bucket_delta, stored_bytes, decoded_bytes, records, largest, blocks] = numbers;
+        self.bucket += bucket_delta as u32;
         self.next = Some(Run {
             offset: self.offset,
             stored_bytes,
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_are_given_back_bucket_by_bucket_oldest_first() {
+    fn yields_runs_by_bucket_oldest_first() {
         let mut index = Index::default();
         let runs = [
             (0, run(48, 100, 1)),
@@ -121,21 +122,21 @@ mod tests {
             index.add(*bucket, run);
         }
         let mut cursors = index.cursors();
-        let mut found = Vec::new();
+        let mut actual = Vec::new();
         for bucket in [0, 1, 3, 7, u32::MAX] {
             for cursor in &mut cursors {
                 while let Some(run) = cursor.next_of(bucket) {
-                    found.push((bucket, run));
+                    actual.push((bucket, run));
                 }
             }
         }
         let mut expected = runs.to_vec();
         expected.sort_by_key(|(bucket, _)| *bucket);
-        assert_eq!(found, expected);
+        assert_eq!(actual, expected);
     }
 
     #[test]
-    fn a_run_takes_some_ten_bytes() {
+    fn encodes_run_in_about_ten_bytes() {
         let mut index = Index::default();
         let mut offset = 48;
         for bucket in 0..10_000 {

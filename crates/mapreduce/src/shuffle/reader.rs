@@ -109,8 +109,8 @@ impl<'a> RunReader<'a> {
         self.block.get(self.key.1..self.value_end).unwrap_or_default()
     }
 
-    fn damaged(&self, what: &str) -> ShuffleError {
-        ShuffleError::Damaged { map: self.map, offset: self.position, what: what.into() }
+    fn damaged(&self, reason: &str) -> ShuffleError {
+        ShuffleError::Damaged { map: self.map, offset: self.position, what: reason.into() }
     }
 
     /// Loads and verifies the next block. Returns false at the end of the run.
@@ -126,18 +126,18 @@ impl<'a> RunReader<'a> {
             self.block = Vec::new();
             return Ok(false);
         }
-        let left = usize::try_from(end - self.position).unwrap_or(usize::MAX);
-        if left < BLOCK_HEADER_BYTES {
+        let remaining = usize::try_from(end - self.position).unwrap_or(usize::MAX);
+        if remaining < BLOCK_HEADER_BYTES {
             return Err(self.damaged("the run ends within a block"));
         }
-        let at = self.look_ahead(BLOCK_HEADER_BYTES, left)?;
+        let at = self.look_ahead(BLOCK_HEADER_BYTES, remaining)?;
         let mut header = [0; BLOCK_HEADER_BYTES];
         header.copy_from_slice(self.ahead.get(at..at + BLOCK_HEADER_BYTES).unwrap_or(&[0; 20]));
         let field = |at| u32_at(&header, at).unwrap_or_default();
         let [crc, stored, decoded, records, method] = [0, 4, 8, 12, 16].map(field);
         let length = stored as usize;
         // The header is not verified yet, so bound allocations by the index.
-        if length > left - BLOCK_HEADER_BYTES
+        if length > remaining - BLOCK_HEADER_BYTES
             || stored > decoded
             || decoded > self.run.largest_block
         {
@@ -157,7 +157,7 @@ impl<'a> RunReader<'a> {
                 return Err(self.damaged("block CRC mismatch"));
             }
         } else {
-            let at = self.look_ahead(BLOCK_HEADER_BYTES + length, left)? + BLOCK_HEADER_BYTES;
+            let at = self.look_ahead(BLOCK_HEADER_BYTES + length, remaining)? + BLOCK_HEADER_BYTES;
             let bytes = self.ahead.get(at..at + length).unwrap_or_default();
             if crc32c_append(seed, bytes) != crc {
                 return Err(self.damaged("block CRC mismatch"));
@@ -188,24 +188,24 @@ impl<'a> RunReader<'a> {
     }
 
     /// Buffers at least `needed` bytes from `position` on, and returns their offset in `ahead`.
-    fn look_ahead(&mut self, needed: usize, left: usize) -> Result<usize, ShuffleError> {
-        let at = usize::try_from(self.position - self.ahead_at).unwrap_or(usize::MAX);
-        if at.checked_add(needed).is_some_and(|end| end <= self.ahead.len()) {
-            return Ok(at);
+    fn look_ahead(&mut self, needed: usize, remaining: usize) -> Result<usize, ShuffleError> {
+        let offset = usize::try_from(self.position - self.ahead_at).unwrap_or(usize::MAX);
+        if offset.checked_add(needed).is_some_and(|end| end <= self.ahead.len()) {
+            return Ok(offset);
         }
         // Move the unread bytes to the front.
-        if at < self.ahead.len() {
-            self.ahead.drain(..at);
+        if offset < self.ahead.len() {
+            self.ahead.drain(..offset);
         } else {
             self.ahead.clear();
         }
         self.ahead_at = self.position;
-        let have = self.ahead.len();
-        let want = left.min(self.ahead_bytes).max(needed);
-        self.ahead.reserve_exact(want - have);
-        self.ahead.resize(want, 0);
-        let room = self.ahead.get_mut(have..).unwrap_or_default();
-        self.fetch.read(self.map, self.position + have as u64, room)?;
+        let buffered = self.ahead.len();
+        let target = remaining.min(self.ahead_bytes).max(needed);
+        self.ahead.reserve_exact(target - buffered);
+        self.ahead.resize(target, 0);
+        let buf = self.ahead.get_mut(buffered..).unwrap_or_default();
+        self.fetch.read(self.map, self.position + buffered as u64, buf)?;
         Ok(0)
     }
 }
@@ -224,10 +224,10 @@ pub(crate) fn lengths(record: &[u8]) -> Option<(usize, usize, usize)> {
 
 fn varint(bytes: &[u8]) -> Option<(u32, usize)> {
     let mut number = 0_u64;
-    for (at, byte) in bytes.iter().take(5).enumerate() {
-        number |= u64::from(byte & 0x7f) << (7 * at);
+    for (index, byte) in bytes.iter().take(5).enumerate() {
+        number |= u64::from(byte & 0x7f) << (7 * index);
         if *byte < 0x80 {
-            return Some((u32::try_from(number).ok()?, at + 1));
+            return Some((u32::try_from(number).ok()?, index + 1));
         }
     }
     None

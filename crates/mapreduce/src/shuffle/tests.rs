@@ -34,9 +34,9 @@ fn read(path: &Path, ahead_bytes: usize) -> Result<Vec<Vec<Pair>>, ShuffleError>
     let fetch = fetch(path);
     let mut runs = Vec::new();
     for bucket in 0..IDENTITY.buckets {
-        let found = fetch.bucket(3, bucket)?;
-        for run in &found.runs {
-            let mut reader = RunReader::new(&fetch, &found.file, bucket, *run, ahead_bytes);
+        let index = fetch.bucket(3, bucket)?;
+        for run in &index.runs {
+            let mut reader = RunReader::new(&fetch, &index.file, bucket, *run, ahead_bytes);
             let mut pairs = Vec::new();
             while reader.advance()? {
                 pairs.push((bucket, reader.key().to_vec(), reader.value().to_vec()));
@@ -66,11 +66,11 @@ fn pair(bucket: u32, key: &str, value: &str) -> Pair {
 }
 
 #[test]
-fn names_of_buckets() {
+fn bucket_names_round_trip() {
     assert_eq!(bucket_name(12, 3), "mr-12-3");
     assert_eq!(parse_bucket_name("mr-12-3"), Some((12, 3)));
-    for wrong in ["mr-12", "mr-out-3", "mr--1-3", "12-3", "mr-1-2-3"] {
-        assert_eq!(parse_bucket_name(wrong), None, "{wrong}");
+    for invalid in ["mr-12", "mr-out-3", "mr--1-3", "12-3", "mr-1-2-3"] {
+        assert_eq!(parse_bucket_name(invalid), None, "{invalid}");
     }
 }
 
@@ -78,7 +78,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_is_written_is_read(
+    fn records_round_trip(
         runs in prop::collection::vec(
             prop::collection::vec(
                 (0..IDENTITY.buckets, prop::collection::vec(0_u8..4, 0..200), any::<Vec<u8>>()),
@@ -87,8 +87,8 @@ proptest! {
             0..5,
         ),
     ) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("f");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
         let mut runs = runs;
         runs.iter_mut().for_each(|run| run.sort());
         write(&path, &runs);
@@ -97,9 +97,9 @@ proptest! {
 }
 
 #[test]
-fn large_and_many_records_are_read() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("f");
+fn large_and_many_records_round_trip() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("f");
     let mut state = 1_u64;
     let mut noise = |length: usize| -> Vec<u8> {
         let next = || {
@@ -120,8 +120,8 @@ fn large_and_many_records_are_read() {
     }
 }
 
-fn small_file(folder: &Path) -> (PathBuf, Vec<Vec<Pair>>) {
-    let path = folder.join("f");
+fn small_file(dir: &Path) -> (PathBuf, Vec<Vec<Pair>>) {
+    let path = dir.join("f");
     let runs = vec![
         vec![
             pair(0, "a", "1"),
@@ -136,12 +136,12 @@ fn small_file(folder: &Path) -> (PathBuf, Vec<Vec<Pair>>) {
 }
 
 /// Checks that a corrupted file yields either an error or exactly the original data.
-fn check_damaged(folder: &Path, bytes: &[u8], expect: &[Vec<Pair>], what: &str) -> bool {
-    let path = folder.join("damaged");
+fn check_damaged(dir: &Path, bytes: &[u8], original: &[Vec<Pair>], case: &str) -> bool {
+    let path = dir.join("damaged");
     fs::write(&path, bytes).unwrap();
     match read(&path, 0) {
-        Ok(found) => {
-            assert_eq!(found, expect, "{what}");
+        Ok(actual) => {
+            assert_eq!(actual, original, "{case}");
             false
         }
         Err(error) => {
@@ -152,84 +152,84 @@ fn check_damaged(folder: &Path, bytes: &[u8], expect: &[Vec<Pair>], what: &str) 
 }
 
 #[test]
-fn every_flipped_bit_is_found() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, runs) = small_file(folder.path());
+fn detects_every_bit_flip() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, runs) = small_file(dir.path());
     let bytes = fs::read(path).unwrap();
-    let expect = expected(&runs);
+    let original = expected(&runs);
     for at in 0..bytes.len() {
         for bit in 0..8 {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= 1 << bit;
-            let what = format!("bit {bit} of byte {at}");
-            assert!(check_damaged(folder.path(), &damaged, &expect, &what), "{what} not found");
+            let mut corrupted = bytes.clone();
+            corrupted[at] ^= 1 << bit;
+            let case = format!("bit {bit} of byte {at}");
+            assert!(check_damaged(dir.path(), &corrupted, &original, &case), "{case} not found");
         }
     }
 }
 
 #[test]
-fn every_missing_and_every_zeroed_end_is_found() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, runs) = small_file(folder.path());
+fn detects_truncated_and_zeroed_tails() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, runs) = small_file(dir.path());
     let bytes = fs::read(path).unwrap();
-    let expect = expected(&runs);
+    let original = expected(&runs);
     for length in 0..bytes.len() {
-        let what = format!("cut to {length}");
-        assert!(check_damaged(folder.path(), &bytes[..length], &expect, &what), "{what}");
+        let case = format!("cut to {length}");
+        assert!(check_damaged(dir.path(), &bytes[..length], &original, &case), "{case}");
         let mut zeroed = bytes[..length].to_vec();
         zeroed.resize(bytes.len(), 0);
         if zeroed != bytes {
-            let what = format!("zeroed from {length}");
-            assert!(check_damaged(folder.path(), &zeroed, &expect, &what), "{what}");
+            let case = format!("zeroed from {length}");
+            assert!(check_damaged(dir.path(), &zeroed, &original, &case), "{case}");
         }
     }
     let longer = [&bytes[..], b"x"].concat();
-    assert!(check_damaged(folder.path(), &longer, &expect, "longer"));
+    assert!(check_damaged(dir.path(), &longer, &original, "longer"));
 }
 
 #[test]
-fn every_zeroed_range_is_found() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, runs) = small_file(folder.path());
+fn detects_zeroed_ranges() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, runs) = small_file(dir.path());
     let bytes = fs::read(path).unwrap();
-    let expect = expected(&runs);
+    let original = expected(&runs);
     for start in (0..bytes.len()).step_by(3) {
         for length in [1, 2, 4, 8, 20, 24, 40, 64, 200] {
-            let mut damaged = bytes.clone();
+            let mut corrupted = bytes.clone();
             let end = (start + length).min(bytes.len());
-            damaged[start..end].fill(0);
-            if damaged != bytes {
-                let what = format!("zeros from {start} to {end}");
-                assert!(check_damaged(folder.path(), &damaged, &expect, &what), "{what}");
+            corrupted[start..end].fill(0);
+            if corrupted != bytes {
+                let case = format!("zeros from {start} to {end}");
+                assert!(check_damaged(dir.path(), &corrupted, &original, &case), "{case}");
             }
         }
     }
 }
 
 #[test]
-fn a_block_from_elsewhere_is_found() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("f");
+fn detects_misplaced_block() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("f");
     // Write two buckets whose blocks have the same length.
     write(&path, &[vec![pair(0, "a", "1"), pair(1, "b", "2")]]);
     let mut bytes = fs::read(&path).unwrap();
     let runs: Vec<Run> =
         (0..2).map(|bucket| fetch(&path).bucket(3, bucket).unwrap().runs[0]).collect();
-    let [one, two] = [runs[0], runs[1]].map(|run| run.offset as usize);
+    let [first, second] = [runs[0], runs[1]].map(|run| run.offset as usize);
     let length = runs[0].stored_bytes as usize;
     assert_eq!(runs[0].stored_bytes, runs[1].stored_bytes);
-    let block = bytes[one..one + length].to_vec();
-    bytes[two..two + length].copy_from_slice(&block);
-    assert!(check_damaged(folder.path(), &bytes, &[], "a block of another bucket"));
+    let block = bytes[first..first + length].to_vec();
+    bytes[second..second + length].copy_from_slice(&block);
+    assert!(check_damaged(dir.path(), &bytes, &[], "a block of another bucket"));
 }
 
 #[test]
-fn files_of_other_maps_and_versions_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, _) = small_file(folder.path());
+fn rejects_wrong_map_and_bucket() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, _) = small_file(dir.path());
     assert!(ShuffleFile::open(&path, 4).is_err());
     assert!(matches!(
-        ShuffleFile::open(&folder.path().join("none"), 3),
+        ShuffleFile::open(&dir.path().join("none"), 3),
         Err(ShuffleError::Lost { map: 3, .. })
     ));
     let file = ShuffleFile::open(&path, 3).unwrap();
@@ -239,14 +239,14 @@ fn files_of_other_maps_and_versions_are_refused() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_no_shuffle_file_and_no_panic(bytes: Vec<u8>, at in 0_usize..2000, byte: u8) {
-        let folder = tempfile::tempdir().unwrap();
-        prop_assert!(check_damaged(folder.path(), &bytes, &[], "any bytes"));
+    fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>, at in 0_usize..2000, byte: u8) {
+        let dir = tempfile::tempdir().unwrap();
+        prop_assert!(check_damaged(dir.path(), &bytes, &[], "any bytes"));
         // A nearly valid file exercises more of the reader than random bytes.
-        let (path, runs) = small_file(folder.path());
+        let (path, runs) = small_file(dir.path());
         let mut nearly = fs::read(path).unwrap();
         let at = at % nearly.len();
         nearly.splice(at..at, bytes.iter().copied().chain([byte]));
-        check_damaged(folder.path(), &nearly, &expected(&runs), "more bytes");
+        check_damaged(dir.path(), &nearly, &expected(&runs), "more bytes");
     }
 }

@@ -191,11 +191,11 @@ impl ShuffleWriter {
                 self.untried = BLOCKS_NOT_TRIED;
             }
         }
-        let done = self.write_block(method, block.len(), self.block_records, &[stored]);
+        let result = self.write_block(method, block.len(), self.block_records, &[stored]);
         (self.block, self.compressed) = (block, compressed);
         self.block.clear();
         self.block_records = 0;
-        done
+        result
     }
 
     fn push_large(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
@@ -226,16 +226,16 @@ impl ShuffleWriter {
         run.largest_block = run.largest_block.max(decoded);
         let mut header = [0; BLOCK_HEADER_BYTES];
         let fields = [0, stored, decoded, records, method];
-        for (place, field) in header.chunks_exact_mut(4).zip(fields) {
-            place.copy_from_slice(&field.to_le_bytes());
+        for (target, field) in header.chunks_exact_mut(4).zip(fields) {
+            target.copy_from_slice(&field.to_le_bytes());
         }
         let mut crc = crc32c_append(self.seed, &ordinal.to_le_bytes());
         crc = crc32c_append(crc, header.get(4..).unwrap_or_default());
         for piece in pieces {
             crc = crc32c_append(crc, piece);
         }
-        if let Some(place) = header.get_mut(..4) {
-            place.copy_from_slice(&crc.to_le_bytes());
+        if let Some(target) = header.get_mut(..4) {
+            target.copy_from_slice(&crc.to_le_bytes());
         }
         self.write(&header)?;
         for piece in pieces {
@@ -270,7 +270,7 @@ impl ShuffleWriter {
     /// Like [`ShuffleWriter::finish`], but renames the file to `path`.
     pub(crate) fn finish_as(mut self, path: &Path) -> io::Result<Section> {
         self.end_bucket()?;
-        let mut section = Section::default();
+        let mut totals = Section::default();
         let index = std::mem::take(&mut self.index);
         // Write each bucket's run entries, then the bucket rows that point to them, then the
         // footer.
@@ -282,22 +282,22 @@ impl ShuffleWriter {
             for cursor in &mut cursors {
                 while let Some(run) = cursor.next_of(bucket) {
                     entries.extend_from_slice(&run.encode());
-                    section.records += run.records;
-                    section.decoded_bytes += run.decoded_bytes;
+                    totals.records += run.records;
+                    totals.decoded_bytes += run.decoded_bytes;
                 }
             }
             rows.extend_from_slice(&row(&self.identity, bucket, self.position, &entries));
             self.write(&entries)?;
         }
-        let rows_at = self.position;
+        let rows_offset = self.position;
         self.write(&rows)?;
         let total = self.position + super::format::FOOTER_BYTES;
-        self.write(&footer(&self.identity, rows_at, total))?;
-        section.stored_bytes = total;
+        self.write(&footer(&self.identity, rows_offset, total))?;
+        totals.stored_bytes = total;
         self.file.write_all(&self.buffer)?;
         fs::rename(&self.temporary, path)?;
         self.finished = true;
-        Ok(section)
+        Ok(totals)
     }
 
     /// Returns the file's final path.

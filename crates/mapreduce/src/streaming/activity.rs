@@ -40,8 +40,8 @@ impl ActivityTimer {
     /// Returns whether the command has timed out.
     pub(super) fn is_over(&self) -> bool {
         let last = Duration::from_millis(self.last.load(Relaxed));
-        let is_over = |limit| self.begun.elapsed() > last + limit;
-        !self.is_waiting.load(Relaxed) && self.limit.is_some_and(is_over)
+        let has_expired = |limit| self.begun.elapsed() > last + limit;
+        !self.is_waiting.load(Relaxed) && self.limit.is_some_and(has_expired)
     }
 }
 
@@ -52,8 +52,8 @@ pub(super) struct TimedReader<'a, T> {
 }
 
 impl<T: Read> Read for TimedReader<'_, T> {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
-        self.from.read(room).inspect(|_| self.timer.beat())
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
+        self.from.read(buf).inspect(|_| self.timer.beat())
     }
 }
 
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_waits_for_input_is_not_silent() {
+    fn waiting_for_input_does_not_time_out() {
         let limit = Duration::from_millis(20);
         let timer = ActivityTimer::new(Some(limit));
         sleep(2 * limit);

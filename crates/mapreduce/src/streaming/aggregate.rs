@@ -27,15 +27,15 @@ enum Sum {
 
 impl Sum {
     fn of(function: &[u8]) -> Option<Self> {
-        let most = |by_number, smallest| Self::Most { by_number, smallest, value: None };
+        let extreme = |by_number, is_min| Self::Most { by_number, smallest: is_min, value: None };
         let counts = |is_histogram| Self::Counts { is_histogram, counts: BTreeMap::new() };
         Some(match function {
             b"LongValueSum" => Self::Longs(0),
             b"DoubleValueSum" => Self::Doubles(0.0),
-            b"LongValueMax" => most(true, false),
-            b"LongValueMin" => most(true, true),
-            b"StringValueMax" => most(false, false),
-            b"StringValueMin" => most(false, true),
+            b"LongValueMax" => extreme(true, false),
+            b"LongValueMin" => extreme(true, true),
+            b"StringValueMax" => extreme(false, false),
+            b"StringValueMin" => extreme(false, true),
             b"UniqValueCount" => counts(false),
             b"ValueHistogram" => counts(true),
             _ => return None,
@@ -46,24 +46,26 @@ impl Sum {
         match self {
             Self::Longs(sum) => *sum = sum.wrapping_add(number(value)?),
             Self::Doubles(sum) => *sum += number::<f64>(value)?,
-            Self::Most { by_number, smallest, value: most } => {
-                let order = match most {
+            Self::Most { by_number, smallest: is_min, value: extreme } => {
+                let order = match extreme {
                     None => None,
-                    Some(most) if *by_number => Some(number::<i64>(value)?.cmp(&number(most)?)),
-                    Some(most) => Some(value.cmp(most)),
+                    Some(extreme) if *by_number => {
+                        Some(number::<i64>(value)?.cmp(&number(extreme)?))
+                    }
+                    Some(extreme) => Some(value.cmp(extreme)),
                 };
-                if order.is_none_or(|order| if *smallest { order.is_lt() } else { order.is_gt() }) {
-                    *most = Some(value.to_vec());
+                if order.is_none_or(|order| if *is_min { order.is_lt() } else { order.is_gt() }) {
+                    *extreme = Some(value.to_vec());
                 }
             }
             Self::Counts { is_histogram, counts } => {
                 // A histogram value may carry its own count after a tab.
-                let cut = value.iter().rposition(|byte| *byte == b'\t').filter(|_| *is_histogram);
-                let (value, times) = match cut {
-                    Some(cut) => (value.get(..cut), number(value.get(cut + 1..).unwrap_or(b""))?),
+                let tab = value.iter().rposition(|byte| *byte == b'\t').filter(|_| *is_histogram);
+                let (value, occurrences) = match tab {
+                    Some(tab) => (value.get(..tab), number(value.get(tab + 1..).unwrap_or(b""))?),
                     None => (Some(value), 1),
                 };
-                *counts.entry(value.unwrap_or_default().to_vec()).or_default() += times;
+                *counts.entry(value.unwrap_or_default().to_vec()).or_default() += occurrences;
             }
         }
         Ok(())
@@ -83,15 +85,16 @@ impl Sum {
 
 /// Formats a histogram: the number of distinct values, then the minimum, median, maximum, mean and
 /// standard deviation of their counts.
-fn histogram(mut times: Vec<u64>) -> String {
-    times.sort_unstable();
-    let count = times.len() as f64;
-    let mean = times.iter().sum::<u64>() as f64 / count;
-    let squares: f64 = times.iter().map(|times| (*times as f64 - mean).powi(2)).sum();
-    let at = |place: usize| times.get(place).copied().unwrap_or_default();
-    let (middle, last) = (at(times.len() / 2), at(times.len().saturating_sub(1)));
+fn histogram(mut occurrences: Vec<u64>) -> String {
+    occurrences.sort_unstable();
+    let count = occurrences.len() as f64;
+    let mean = occurrences.iter().sum::<u64>() as f64 / count;
+    let squares: f64 =
+        occurrences.iter().map(|occurrences| (*occurrences as f64 - mean).powi(2)).sum();
+    let nth = |index: usize| occurrences.get(index).copied().unwrap_or_default();
+    let (median, last) = (nth(occurrences.len() / 2), nth(occurrences.len().saturating_sub(1)));
     let deviation = (squares / count).sqrt();
-    format!("{}\t{}\t{middle}\t{last}\t{mean:?}\t{deviation:?}", times.len(), at(0))
+    format!("{}\t{}\t{median}\t{last}\t{mean:?}\t{deviation:?}", occurrences.len(), nth(0))
 }
 
 fn number<T: std::str::FromStr>(text: &[u8]) -> Result<T, TaskError> {
@@ -110,28 +113,28 @@ pub(super) fn reduce(
 ) -> Result<u64, TaskError> {
     let mut keys = 0;
     let mut accumulator: Option<(Vec<u8>, Sum)> = None;
-    let mut write = |(key, sum): (Vec<u8>, Sum)| {
+    let mut write = |(key, aggregate): (Vec<u8>, Sum)| {
         let name = key.iter().position(|byte| *byte == b':').map_or(0, |colon| colon + 1);
         output.write(key.get(name..).unwrap_or_default())?;
         output.write(b"\t")?;
-        output.line(&sum.text())
+        output.line(&aggregate.text())
     };
     while let Some((key, value)) = merge.current() {
         let key = rules.key(key);
         if accumulator.as_ref().is_none_or(|(last, _)| last != key) {
             accumulator.take().map_or(Ok(()), &mut write)?;
             let function = key.split(|byte| *byte == b':').next().unwrap_or_default();
-            let sum = Sum::of(function).ok_or_else(|| {
+            let aggregate = Sum::of(function).ok_or_else(|| {
                 let key = String::from_utf8_lossy(key);
                 TaskError::user(format!(
                     "the reducer `aggregate` has no function for the key `{key}`: use LongValueSum:{key} for a sum"
                 ))
             })?;
             keys += 1;
-            accumulator = Some((key.to_vec(), sum));
+            accumulator = Some((key.to_vec(), aggregate));
         }
-        if let Some((_, sum)) = &mut accumulator {
-            sum.add(value.strip_prefix(separator).unwrap_or(value))?;
+        if let Some((_, aggregate)) = &mut accumulator {
+            aggregate.add(value.strip_prefix(separator).unwrap_or(value))?;
         }
         merge.advance()?;
     }

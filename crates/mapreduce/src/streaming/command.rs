@@ -45,14 +45,15 @@ impl Variables {
         commands: &Commands,
     ) -> Result<Variables, TaskError> {
         // The submitter may have set the job id.
-        let named = commands.environment.iter().rfind(|(name, _)| name == "mapreduce_job_id");
-        let job = match named.and_then(|(_, id)| id.strip_prefix("job_")) {
+        let configured_id =
+            commands.environment.iter().rfind(|(name, _)| name == "mapreduce_job_id");
+        let job = match configured_id.and_then(|(_, id)| id.strip_prefix("job_")) {
             Some(id) => id.to_owned(),
             None => format!("{:x}", attempt.job),
         };
         let task = format!("{job}_{kind}_{number:06}");
         // Each variable is also set under its Hadoop 1 name.
-        let ours = [
+        let task_variables = [
             (["mapreduce_job_id", "mapred_job_id"], format!("job_{job}")),
             (["mapreduce_task_id", "mapred_tip_id"], format!("task_{task}")),
             (
@@ -63,12 +64,12 @@ impl Variables {
             (["mapreduce_task_ismap", "mapred_task_is_map"], (kind == 'm').to_string()),
             (["mapreduce_job_reduces", "mapred_reduce_tasks"], attempt.reduces.to_string()),
         ];
-        let folder = WorkingDirectory::make(&commands.files, attempt, &format!("{kind}-{number}"));
-        let folder = folder.map_err(|source| TaskError::files("write", &attempt.folder, source))?;
-        let mut variables = Variables { all: commands.environment.clone(), of_task: 0, folder };
-        ours.into_iter().for_each(|(names, value)| variables.set(names, &value));
-        variables.of_task = variables.all.len();
-        Ok(variables)
+        let dir = WorkingDirectory::make(&commands.files, attempt, &format!("{kind}-{number}"));
+        let dir = dir.map_err(|source| TaskError::files("write", &attempt.folder, source))?;
+        let mut env = Variables { all: commands.environment.clone(), of_task: 0, folder: dir };
+        task_variables.into_iter().for_each(|(names, value)| env.set(names, &value));
+        env.of_task = env.all.len();
+        Ok(env)
     }
 
     fn set(&mut self, names: [&str; 2], value: &str) {
@@ -82,11 +83,11 @@ impl Variables {
         attempt: &Attempt,
         commands: &Commands,
     ) -> Result<Variables, TaskError> {
-        let mut variables = Variables::of(attempt, 'm', task.number, commands)?;
+        let mut env = Variables::of(attempt, 'm', task.number, commands)?;
         if let [part] = task.parts.as_slice() {
-            variables.name(part);
+            env.name(part);
         }
-        Ok(variables)
+        Ok(env)
     }
 
     /// Prepares for a run over `part`: sets the input file variables and resets the working
@@ -94,8 +95,8 @@ impl Variables {
     pub(super) fn read(&mut self, part: &Part) -> Result<(), TaskError> {
         self.all.truncate(self.of_task);
         self.name(part);
-        let Some(folder) = &mut self.folder else { return Ok(()) };
-        folder.refresh().map_err(|source| TaskError::files("write", folder.path(), source))
+        let Some(dir) = &mut self.folder else { return Ok(()) };
+        dir.refresh().map_err(|source| TaskError::files("write", dir.path(), source))
     }
 
     fn name(&mut self, part: &Part) {
@@ -114,8 +115,8 @@ impl Variables {
     }
 
     fn get(&self, name: &str) -> Option<&str> {
-        let found = self.all.iter().rfind(|(other, _)| other == name);
-        found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+        let entry = self.all.iter().rfind(|(other, _)| other == name);
+        entry.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
     }
 
     /// Returns the inactivity timeout, if any.
@@ -126,17 +127,17 @@ impl Variables {
 
     /// Opens the attempt's stderr log, if logging is enabled.
     fn log(&self) -> Option<File> {
-        let folder = Path::new(self.get(LOGS)?);
+        let dir = Path::new(self.get(LOGS)?);
         let name = self.get("mapreduce_task_attempt_id")?;
         // A log that cannot be opened does not fail the job.
         let open = |path| File::options().create(true).append(true).open(path).ok();
-        std::fs::create_dir_all(folder).ok()?;
-        open(folder.join(format!("{name}.txt")))
+        std::fs::create_dir_all(dir).ok()?;
+        open(dir.join(format!("{name}.txt")))
     }
 
     /// Returns whether `command` or a shipped text file contains `word`.
     fn mention(&self, word: &str, command: &str) -> bool {
-        command.contains(word) || self.folder.as_ref().is_some_and(|folder| folder.mentions(word))
+        command.contains(word) || self.folder.as_ref().is_some_and(|dir| dir.mentions(word))
     }
 
     /// Builds a shell with these variables. If files are shipped, it runs in their directory, which
@@ -144,13 +145,13 @@ impl Variables {
     fn shell(&self) -> Command {
         let mut shell = Command::new("/bin/sh");
         shell.envs(self.all.iter().map(|(name, value)| (name, value)));
-        if let Some(folder) = &self.folder {
-            let mut path = folder.path().as_os_str().to_owned();
+        if let Some(dir) = &self.folder {
+            let mut path = dir.path().as_os_str().to_owned();
             path.push(":");
-            let own = self.all.iter().rfind(|(name, _)| name == "PATH");
-            let own = own.map(|(_, path)| path.into());
-            path.push(own.or_else(|| std::env::var_os("PATH")).unwrap_or_default());
-            shell.current_dir(folder.path()).env("PATH", path);
+            let job_path = self.all.iter().rfind(|(name, _)| name == "PATH");
+            let job_path = job_path.map(|(_, path)| path.into());
+            path.push(job_path.or_else(|| std::env::var_os("PATH")).unwrap_or_default());
+            shell.current_dir(dir.path()).env("PATH", path);
         }
         shell
     }
@@ -160,24 +161,24 @@ impl Variables {
 pub(super) struct Child;
 
 impl Child {
-    /// Runs `command`, with `feed` writing its stdin and `take` reading its stdout concurrently.
+    /// Runs `command`, with `feed` writing its stdin and `consume` reading its stdout concurrently.
     /// Returns the counters that it reported.
     ///
     /// # Errors
-    /// Fails if `feed` or `take` fails, or if the command cannot be started or fails.
+    /// Fails if `feed` or `consume` fails, or if the command cannot be started or fails.
     pub(super) fn run(
         command: &str,
-        variables: &Variables,
+        env: &Variables,
         monitor: &dyn Monitor,
         feed: &mut (dyn FnMut(Stdin<'_>) -> Result<(), TaskError> + Send),
-        take: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
+        consume: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
     ) -> Result<Counters, TaskError> {
         if monitor.is_cancelled() {
             return Err(TaskError::Cancelled);
         }
         let failed = |message: String| TaskError::user(message);
         watchdog::prepare();
-        let mut child = variables
+        let mut child = env
             .shell()
             .arg("-c")
             .arg(command)
@@ -194,62 +195,61 @@ impl Child {
         else {
             return Err(failed(format!("cannot open pipes to `{command}`")));
         };
-        let (ended, end) = mpsc::channel::<()>();
-        let timer = &ActivityTimer::new(variables.time_limit());
+        let (done_sender, done_receiver) = mpsc::channel::<()>();
+        let timer = &ActivityTimer::new(env.time_limit());
         let mut stdout = TimedReader { from: stdout, timer };
-        let log = variables.log();
+        let log = env.log();
         // Serve stdin, stdout and stderr on separate threads, so that no full pipe blocks the
         // command.
-        let (fed, taken, said, stopped) = thread::scope(|scope| {
-            let feeding = scope.spawn(move || feed(Stdin { to: stdin, timer }));
-            let listening = scope.spawn(move || {
+        let (feed_result, consume_result, summary, kill_reason) = thread::scope(|scope| {
+            let stdin_thread = scope.spawn(move || feed(Stdin { to: stdin, timer }));
+            let stderr_thread = scope.spawn(move || {
                 StderrSummary::read(TimedReader { from: stderr, timer }, log, |status| {
                     monitor.said(status)
                 })
             });
-            let watching = scope.spawn(move || group.watch(monitor, &end, timer));
-            let taken = take(&mut stdout);
+            let watch_thread = scope.spawn(move || group.watch(monitor, &done_receiver, timer));
+            let consume_result = consume(&mut stdout);
             // Closing the pipe makes a command that is still writing fail and exit.
             drop(stdout);
-            let (fed, said) = (feeding.join(), listening.join());
+            let (feed_result, summary) = (stdin_thread.join(), stderr_thread.join());
             group.wait();
-            drop(ended);
-            (fed, taken, said, watching.join())
+            drop(done_sender);
+            (feed_result, consume_result, summary, watch_thread.join())
         });
         // Unregister the group before reaping the child, after which its id may be reused.
         watchdog::end(group.0);
         let status = child.wait();
         let panicked = |_| failed("a command's I/O thread panicked".into());
-        let (fed, said) = (fed.map_err(panicked)?, said.map_err(panicked)?);
-        monitor.wrote(&said.text());
-        match stopped.map_err(panicked)? {
+        let (feed_result, summary) = (feed_result.map_err(panicked)?, summary.map_err(panicked)?);
+        monitor.wrote(&summary.text());
+        match kill_reason.map_err(panicked)? {
             None => {}
             Some(KillReason::Cancelled) => return Err(TaskError::Cancelled),
             Some(KillReason::Silent) => {
-                let seconds = variables.time_limit().unwrap_or_default().as_secs_f64();
+                let seconds = env.time_limit().unwrap_or_default().as_secs_f64();
                 let message = format!(
                     "`{command}` neither read nor wrote anything for {seconds} s (--task-timeout): {}",
-                    said.text()
+                    summary.text()
                 );
                 // Empty suspects disable bisection, in which every probe would take the full
                 // timeout.
                 return Err(TaskError::User { message, place: None, suspects: Some(0..0) });
             }
         }
-        taken?;
-        fed?;
+        consume_result?;
+        feed_result?;
         let status =
             status.map_err(|error| failed(format!("cannot wait for `{command}`: {error}")))?;
-        let may_fail = variables.get("stream_non_zero_exit_is_failure") == Some("false");
+        let may_fail = env.get("stream_non_zero_exit_is_failure") == Some("false");
         if status.success() || may_fail || status.code() == Some(1) && ends_with_grep(command) {
-            return Ok(said.counters);
+            return Ok(summary.counters);
         }
-        let mut why = format!("`{command}` ended with {status}: {}", said.text());
-        if status.code() == Some(1) && said.text().is_empty() && variables.mention("grep", command)
-        {
-            why += "\nhint: `grep` exits with 1 if no line matches: use `grep ... || true`";
+        let mut text = format!("`{command}` ended with {status}: {}", summary.text());
+        if status.code() == Some(1) && summary.text().is_empty() && env.mention("grep", command) {
+            text += "\nhint: `grep` exits with 1 if no line matches: use `grep ... || true`";
         }
-        Err(failed(why))
+        Err(failed(text))
     }
 }
 
@@ -272,26 +272,26 @@ impl ProcessGroup {
 
     /// Kills the group if the attempt is cancelled, if the command times out, or if it has failed
     /// and left children running. Returns the reason in the first two cases, or `None` once the
-    /// sender of `end` is dropped.
+    /// sender of `done_receiver` is dropped.
     fn watch(
         self,
         monitor: &dyn Monitor,
-        end: &Receiver<()>,
+        done_receiver: &Receiver<()>,
         timer: &ActivityTimer,
     ) -> Option<KillReason> {
-        while end.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            let stop = match monitor.is_cancelled() {
+        while done_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            let reason = match monitor.is_cancelled() {
                 true => Some(KillReason::Cancelled),
                 false => timer.is_over().then_some(KillReason::Silent),
             };
-            if stop.is_some()
+            if reason.is_some()
                 || self.status(WaitIdOptions::NOHANG).is_some_and(|status| status != 0)
             {
                 // The group may already have exited.
                 let _ = kill_process_group(self.0, Signal::KILL);
             }
-            if stop.is_some() {
-                return stop;
+            if reason.is_some() {
+                return reason;
             }
         }
         None
@@ -303,10 +303,10 @@ impl ProcessGroup {
     }
 
     /// Returns the command's exit code, -1 if a signal killed it, or `None` if it is still running.
-    fn status(self, how: WaitIdOptions) -> Option<i32> {
+    fn status(self, options: WaitIdOptions) -> Option<i32> {
         // `NOWAIT` leaves a zombie, which prevents reuse of the process id.
-        let how = how | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        let status = retry_on_intr(|| waitid(WaitId::Pid(self.0), how)).ok()??;
+        let options = options | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        let status = retry_on_intr(|| waitid(WaitId::Pid(self.0), options)).ok()??;
         Some(status.exit_status().unwrap_or(-1))
     }
 }
@@ -317,12 +317,12 @@ fn ends_with_grep(command: &str) -> bool {
     const NAMES: [&str; 6] = ["grep", "egrep", "fgrep", "zgrep", "rg", "ag"];
     let (mut last, mut quote) = (0, None);
     let mut characters = command.char_indices();
-    while let Some((at, character)) = characters.next() {
+    while let Some((index, character)) = characters.next() {
         match (quote, character) {
             (Some(open), _) if open == character => quote = None,
             (None, '\'' | '"') => quote = Some(character),
             (None | Some('"'), '\\') => drop(characters.next()),
-            (None, '|' | ';' | '&' | '\n' | '(' | ')' | '{' | '}') => last = at + 1,
+            (None, '|' | ';' | '&' | '\n' | '(' | ')' | '{' | '}') => last = index + 1,
             _ => {}
         }
     }
@@ -339,18 +339,18 @@ pub fn check_command(command: &str) -> Result<(), String> {
         return Err("the command is empty".into());
     };
     // Leave quotes, variables, assignments and other syntax to the shell.
-    let plain = |c: char| c.is_alphanumeric() || "/._-+".contains(c);
-    if !first.chars().all(plain) {
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+".contains(c);
+    if !first.chars().all(is_plain) {
         return Ok(());
     }
-    let found = Command::new("/bin/sh")
+    let status = Command::new("/bin/sh")
         .args(["-c", "command -v -- \"$0\"", first])
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status()
         .map_err(|error| format!("cannot start a shell: {error}"))?;
-    if found.success() { Ok(()) } else { Err(format!("there is no command `{first}`")) }
+    if status.success() { Ok(()) } else { Err(format!("there is no command `{first}`")) }
 }
 
 #[cfg(test)]
@@ -358,7 +358,7 @@ mod tests {
     use super::ends_with_grep;
 
     #[test]
-    fn the_last_command_gives_the_exit_code() {
+    fn detects_trailing_grep() {
         for command in
             ["grep ERROR", "/bin/grep -v 'a|b'", "cut -f2 | grep \"x;\\\" y\"", "a && egrep x"]
         {

@@ -22,18 +22,18 @@ impl Default for Fields {
 
 impl Fields {
     /// Splits a line of mapper output into its key and its value. The value includes the reduce
-    /// input separator as a prefix. A line with too few fields is all key. `room` is scratch space
-    /// for the value.
-    pub(super) fn cut<'a>(&self, line: &'a [u8], room: &'a mut Vec<u8>) -> (&'a [u8], &'a [u8]) {
+    /// input separator as a prefix. A line with too few fields is all key. `scratch` may be used
+    /// to hold the value.
+    pub(super) fn cut<'a>(&self, line: &'a [u8], scratch: &'a mut Vec<u8>) -> (&'a [u8], &'a [u8]) {
         let Some(end) = self.key_end(line) else { return (line, b"") };
         let (key, rest) = line.split_at_checked(end).unwrap_or((line, b""));
         if self.map_output == self.reduce_input {
             return (key, rest);
         }
-        room.clear();
-        room.extend_from_slice(&self.reduce_input);
-        room.extend_from_slice(rest.get(self.map_output.len()..).unwrap_or_default());
-        (key, room)
+        scratch.clear();
+        scratch.extend_from_slice(&self.reduce_input);
+        scratch.extend_from_slice(rest.get(self.map_output.len()..).unwrap_or_default());
+        (key, scratch)
     }
 
     /// Splits a line of combiner output, which has the format of reducer input, at the first reduce
@@ -65,7 +65,7 @@ impl Fields {
 fn find(line: &[u8], separator: &[u8]) -> Option<usize> {
     match separator {
         [byte] => memchr::memchr(*byte, line),
-        several => memchr::memmem::find(line, several),
+        bytes => memchr::memmem::find(line, bytes),
     }
 }
 
@@ -74,14 +74,14 @@ mod tests {
     use super::*;
 
     fn cut(fields: &Fields, line: &str) -> (String, String) {
-        let mut room = Vec::new();
-        let (key, value) = fields.cut(line.as_bytes(), &mut room);
+        let mut scratch = Vec::new();
+        let (key, value) = fields.cut(line.as_bytes(), &mut scratch);
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         (text(key), text(value))
     }
 
     #[test]
-    fn the_key_ends_where_the_options_say() {
+    fn splits_key_by_options() {
         let dots =
             |key_fields| Fields { map_output: b".".to_vec(), key_fields, ..Fields::default() };
         let long = Fields { map_output: b"::".to_vec(), ..dots(2) };
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_combiner_writes_as_it_reads() {
+    fn combiner_output_uses_reduce_separator() {
         let dots =
             |key_fields| Fields { map_output: b".".to_vec(), key_fields, ..Fields::default() };
         let tabs = Fields { key_fields: 2, ..Fields::default() };
@@ -114,8 +114,8 @@ mod tests {
             (tabs, "a\tb\t7", "a\tb", "\t7"),
             (arrows, "a.b => c.d", "a.b", " => c.d"),
         ] {
-            let (found, rest) = fields.cut_combined(line.as_bytes());
-            assert_eq!((found, rest), (key.as_bytes(), value.as_bytes()), "{fields:?} {line}");
+            let (actual_key, rest) = fields.cut_combined(line.as_bytes());
+            assert_eq!((actual_key, rest), (key.as_bytes(), value.as_bytes()), "{fields:?} {line}");
         }
     }
 }

@@ -53,23 +53,23 @@ impl ShippedFile {
         let mut files: Vec<Self> = Vec::new();
         let mut bytes = 0;
         for (path, name) in paths {
-            let shown = path.display();
+            let display = path.display();
             let failed = |error: io::Error| match error.kind() {
-                io::ErrorKind::NotFound => format!("there is no file {shown}"),
-                _ => format!("cannot read {shown}: {error}"),
+                io::ErrorKind::NotFound => format!("there is no file {display}"),
+                _ => format!("cannot read {display}: {error}"),
             };
             let metadata = fs::metadata(path).map_err(failed)?;
             if !metadata.is_file() {
-                return Err(format!("{shown} is not a file"));
+                return Err(format!("{display} is not a file"));
             }
             bytes += metadata.len();
             if bytes > FILES_BYTES_MAX {
                 return Err(format!("--files has more than {} MiB", FILES_BYTES_MAX >> 20));
             }
             let name = name.or_else(|| path.file_name().and_then(|name| name.to_str()));
-            let name = name.ok_or_else(|| format!("{shown} has no UTF-8 file name"))?.to_owned();
+            let name = name.ok_or_else(|| format!("{display} has no UTF-8 file name"))?.to_owned();
             if name.contains('/') || ["", ".", ".."].contains(&name.as_str()) {
-                return Err(format!("`{name}` is not a valid name for {shown}"));
+                return Err(format!("`{name}` is not a valid name for {display}"));
             }
             if files.iter().any(|other| other.name == name) {
                 return Err(format!("two of --files are called {name}"));
@@ -157,9 +157,9 @@ impl WorkingDirectory {
         RealDisk.create_dir(&path)?;
         // The path must be absolute, because commands run inside the directory.
         let path = fs::canonicalize(path)?;
-        let mut folder = Self { path, files: files.to_vec(), fresh: BTreeMap::new() };
-        folder.fill()?;
-        Ok(Some(folder))
+        let mut working_dir = Self { path, files: files.to_vec(), fresh: BTreeMap::new() };
+        working_dir.fill()?;
+        Ok(Some(working_dir))
     }
 
     fn fill(&mut self) -> io::Result<()> {
@@ -167,8 +167,8 @@ impl WorkingDirectory {
             let mode = if file.executable { 0o755 } else { 0o644 };
             let mut options = fs::OpenOptions::new();
             options.write(true).create_new(true).mode(mode);
-            let mut written = options.open(self.path.join(&file.name))?;
-            io::Write::write_all(&mut written, &file.content.bytes()?)?;
+            let mut out = options.open(self.path.join(&file.name))?;
+            io::Write::write_all(&mut out, &file.content.bytes()?)?;
         }
         self.fresh = self.entries()?;
         Ok(())
@@ -177,8 +177,17 @@ impl WorkingDirectory {
     fn entries(&self) -> io::Result<BTreeMap<OsString, Entry>> {
         let entry = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
-            let of = entry.metadata()?;
-            Ok((entry.file_name(), (of.ino(), of.mtime(), of.mtime_nsec(), of.len(), of.mode())))
+            let metadata = entry.metadata()?;
+            Ok((
+                entry.file_name(),
+                (
+                    metadata.ino(),
+                    metadata.mtime(),
+                    metadata.mtime_nsec(),
+                    metadata.len(),
+                    metadata.mode(),
+                ),
+            ))
         };
         fs::read_dir(&self.path)?.map(entry).collect()
     }
@@ -198,8 +207,10 @@ impl WorkingDirectory {
 
     /// Returns whether a shipped text file contains `word`.
     pub(super) fn mentions(&self, word: &str) -> bool {
-        let has = |file: &ShippedFile| matches!(&file.content, Content::Text(text) if text.contains(word));
-        self.files.iter().any(has)
+        self.files.iter().any(|file| match &file.content {
+            Content::Text(text) => text.contains(word),
+            Content::Hex(_) => false,
+        })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -219,73 +230,79 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_arrive_as_they_are_and_go_with_the_attempt() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let put = |name: &str, bytes: &[u8], mode| {
-            let path = folder.path().join(name);
-            fs::create_dir_all(path.parent().expect("a parent")).expect("made");
+    fn working_dir_holds_files_until_dropped() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let write_file = |name: &str, bytes: &[u8], mode| {
+            let path = dir.path().join(name);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("created");
             fs::write(&path, bytes).expect("written");
             fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("set");
             path
         };
-        let all: Vec<u8> = (0..=255).collect();
-        let paths = [put("in/run.sh", b"#!/bin/sh\n", 0o750), put("in/data", &all, 0o600)];
+        let all_bytes: Vec<u8> = (0..=255).collect();
+        let paths = [
+            write_file("in/run.sh", b"#!/bin/sh\n", 0o750),
+            write_file("in/data", &all_bytes, 0o600),
+        ];
         let files = ShippedFile::read(&paths).expect("read");
         let json = serde_json::to_string(&files).expect("JSON");
         assert_eq!(serde_json::from_str::<Vec<ShippedFile>>(&json).expect("JSON"), files);
         assert!(files[0].is_meant_by("./run.sh") && files[0].is_meant_by("run.sh"));
         assert!(!files[1].is_meant_by("./data"), "it cannot be run");
-        let script = ShippedFile::read(&[put("in/map.py", b"#!/usr/bin/env python3\n", 0o644)]);
-        assert!(script.expect("read")[0].is_meant_by("map.py"), "it begins as a script does");
+        let script =
+            ShippedFile::read(&[write_file("in/map.py", b"#!/usr/bin/env python3\n", 0o644)]);
+        assert!(script.expect("read")[0].is_meant_by("map.py"), "a shebang makes it executable");
         let attempt = Attempt {
             job: 1,
             attempt: 2,
             reduces: 1,
             memory_bytes: 4 << 20,
-            folder: folder.path().join("attempts"),
+            folder: dir.path().join("attempts"),
             skip: Vec::new(),
         };
-        let made = WorkingDirectory::make(&files, &attempt, "m-1").expect("made").expect("files");
-        let path = made.path().to_path_buf();
-        assert_eq!(fs::read(path.join("data")).expect("read"), all);
-        let mode = fs::metadata(path.join("run.sh")).expect("there").permissions().mode();
+        let working_dir =
+            WorkingDirectory::make(&files, &attempt, "m-1").expect("created").expect("files");
+        let path = working_dir.path().to_path_buf();
+        assert_eq!(fs::read(path.join("data")).expect("read"), all_bytes);
+        let mode = fs::metadata(path.join("run.sh")).expect("present").permissions().mode();
         assert_eq!(mode & 0o111, 0o111);
-        let mut made = made;
-        let inode = || fs::metadata(path.join("data")).map(|file| file.ino()).expect("there");
+        let mut working_dir = working_dir;
+        let inode = || fs::metadata(path.join("data")).map(|file| file.ino()).expect("present");
         let before = inode();
-        made.refresh().expect("nothing changed");
+        working_dir.refresh().expect("nothing changed");
         assert_eq!(inode(), before, "nothing is written twice");
         for change in ["mine", "data"] {
             fs::write(path.join(change), "changed").expect("written");
-            made.refresh().expect("made again");
+            working_dir.refresh().expect("reset");
             assert!(!path.join("mine").exists());
-            assert_eq!(fs::read(path.join("data")).expect("read"), all, "{change}");
+            assert_eq!(fs::read(path.join("data")).expect("read"), all_bytes, "{change}");
         }
         // Create it again, as after a killed attempt.
-        let again = WorkingDirectory::make(&files, &attempt, "m-1").expect("made").expect("files");
-        drop(again);
+        let recreated =
+            WorkingDirectory::make(&files, &attempt, "m-1").expect("created").expect("files");
+        drop(recreated);
         assert!(!path.exists());
-        drop(made);
+        drop(working_dir);
         assert!(WorkingDirectory::make(&[], &attempt, "m-1").expect("nothing").is_none());
     }
 
     #[test]
-    fn what_cannot_travel_is_refused() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn rejects_unshippable_files() {
+        let dir = tempfile::tempdir().expect("temp dir");
         let file = |name: &str, bytes: u64| {
-            let path = folder.path().join(name);
-            fs::create_dir_all(path.parent().expect("a parent")).expect("made");
+            let path = dir.path().join(name);
+            fs::create_dir_all(path.parent().expect("a parent")).expect("created");
             fs::File::create(&path).and_then(|file| file.set_len(bytes)).expect("written");
             path
         };
-        for (paths, expect) in [
-            (vec![folder.path().join("absent")], "there is no file"),
-            (vec![folder.path().to_path_buf()], "is not a file"),
+        for (paths, expected) in [
+            (vec![dir.path().join("absent")], "there is no file"),
+            (vec![dir.path().to_path_buf()], "is not a file"),
             (vec![file("a", 1), file("b/a", 1)], "two of --files are called a"),
             (vec![file("large", FILES_BYTES_MAX), file("one", 1)], "more than 16 MiB"),
         ] {
-            let said = ShippedFile::read(&paths).expect_err(expect);
-            assert!(said.contains(expect), "{said}");
+            let message = ShippedFile::read(&paths).expect_err(expected);
+            assert!(message.contains(expected), "{message}");
         }
     }
 }

@@ -48,8 +48,8 @@ impl Streaming {
             return open_part(part, task, attempt, monitor)
                 .map(|lines| Lines::OfFile(Box::new(lines)));
         };
-        let (alone, most) = (InputFiles::default(), attempt.record_bytes_max());
-        let files = monitor.input_files().unwrap_or(&alone);
-        rows.open(files, part, task, most).map(|rows| Lines::OfTable(Box::new(rows)))
+        let (default_files, limit) = (InputFiles::default(), attempt.record_bytes_max());
+        let files = monitor.input_files().unwrap_or(&default_files);
+        rows.open(files, part, task, limit).map(|rows| Lines::OfTable(Box::new(rows)))
     }
 }

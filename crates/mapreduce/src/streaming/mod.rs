@@ -142,21 +142,21 @@ impl Streaming {
     }
 
     /// Runs the mapper over the selected records, once per part, so that each process reads a
-    /// single file. `take` consumes each process's output.
+    /// single file. `consume` consumes each process's output.
     fn run_mapper(
         &self,
         task: &MapTask,
         attempt: &Attempt,
         monitor: &dyn Monitor,
         selection: &mut Selection<'_>,
-        figures: &mut MapFigures,
-        take: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
+        stats: &mut MapFigures,
+        consume: &mut dyn FnMut(&mut dyn Read) -> Result<(), TaskError>,
     ) -> Result<Counters, TaskError> {
-        let mut variables = Variables::of_map(task, attempt, &self.commands)?;
+        let mut env = Variables::of_map(task, attempt, &self.commands)?;
         let mut counters = Counters::default();
         let (mut first, mut has_run) = (0, false);
-        for (place, part) in task.parts.iter().enumerate() {
-            let is_last = place + 1 == task.parts.len();
+        for (index, part) in task.parts.iter().enumerate() {
+            let is_last = index + 1 == task.parts.len();
             if selection.is_some_range() && (has_run || !is_last) {
                 // A probe skips the parts that contain none of its records.
                 let end = first + self.count_lines(part, task, attempt, monitor)?;
@@ -166,52 +166,52 @@ impl Streaming {
                 }
             }
             has_run = true;
-            variables.read(part)?;
-            let mut fed = first;
-            let mut chosen = FedRecords::default();
+            env.read(part)?;
+            let mut next_record = first;
+            let mut selected = FedRecords::default();
             let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
                 let mut stdin = io::BufWriter::with_capacity(256 * 1024, stdin);
                 let mut reader = self.open(part, task.number, attempt, monitor)?;
-                let mut is_read = true;
+                let mut is_reading = true;
                 while let Some(batch) = reader.next_batch()? {
                     if monitor.is_cancelled() {
                         return Err(TaskError::Cancelled);
                     }
                     monitor.advanced(batch.bytes.len() as u64);
-                    let before = fed;
-                    fed += lines(&batch);
-                    if is_read {
+                    let before = next_record;
+                    next_record += lines(&batch);
+                    if is_reading {
                         let written = if selection.is_everything() {
                             write_batch(&mut stdin, &batch, self.keeps_bytes())
                         } else {
                             let records = self.records(&batch);
-                            feed_some(&mut stdin, records, before, selection, &mut chosen)?
+                            feed_some(&mut stdin, records, before, selection, &mut selected)?
                         };
-                        is_read = wants_more(written)?;
+                        is_reading = wants_more(written)?;
                     }
                     // Even if the mapper has stopped reading, keep counting records unless this is
                     // the last part, because the next part's record numbers depend on it.
-                    if !is_read && is_last {
+                    if !is_reading && is_last {
                         return Ok(());
                     }
                 }
                 wants_more(stdin.flush()).map(|_| ())
             };
-            let done = Child::run(&self.commands.mapper, &variables, monitor, &mut feed, take);
-            figures.input_records = fed;
-            figures.skipped_records = selection.skipped;
-            let given = selection.is_everything() || chosen.count > 0;
-            counters.add_all(&done.map_err(|error| match error {
+            let result = Child::run(&self.commands.mapper, &env, monitor, &mut feed, consume);
+            stats.input_records = next_record;
+            stats.skipped_records = selection.skipped;
+            let has_input = selection.is_everything() || selected.count > 0;
+            counters.add_all(&result.map_err(|error| match error {
                 // The suspects are the records written to the mapper, if there were any. An error
                 // that already rules out all records is kept as it is.
-                TaskError::User { suspects: Some(ref none), .. } if none.is_empty() => error,
+                TaskError::User { suspects: Some(ref range), .. } if range.is_empty() => error,
                 TaskError::User { message, .. } => {
-                    let suspects = given.then_some(first..fed);
-                    TaskError::User { message, place: chosen.only(), suspects }
+                    let suspects = has_input.then_some(first..next_record);
+                    TaskError::User { message, place: selected.only(), suspects }
                 }
                 error => error,
             })?);
-            first = fed;
+            first = next_record;
         }
         Ok(counters)
     }
@@ -227,34 +227,34 @@ impl Streaming {
             task,
             attempt,
             Box::new(|output| {
-                let mut figures = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
+                let mut stats = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
                 let mut selection = selection(task, attempt);
                 let fields = self.rules()?.output_of(false);
-                let mut take = |stdout: &mut dyn Read| match fields {
+                let mut consume = |stdout: &mut dyn Read| match fields {
                     Some(fields) => fields.copy(stdout, output, attempt.record_bytes_max()),
                     None => copy_lines(stdout, output),
                 };
-                let counted = self.run_mapper(
+                let command_counters = self.run_mapper(
                     task,
                     attempt,
                     monitor,
                     &mut selection,
-                    &mut figures,
-                    &mut take,
+                    &mut stats,
+                    &mut consume,
                 )?;
-                for (group, name, sum) in counted.iter() {
+                for (group, name, sum) in command_counters.iter() {
                     output.count(group, name, sum);
                 }
-                Ok((figures, selection.finish()?))
+                Ok((stats, selection.finish()?))
             }),
         )
     }
 
-    /// Runs the mapper over each file, for a sequential run. `take` consumes its output.
+    /// Runs the mapper over each file, for a sequential run. `consume` consumes its output.
     fn map_files(
         &self,
         files: &[InputFile],
-        take: &mut dyn FnMut(&mut dyn Read) -> io::Result<()>,
+        consume: &mut dyn FnMut(&mut dyn Read) -> io::Result<()>,
     ) -> Result<(), TaskError> {
         let failed = |source| TaskError::files("read from", Path::new("a command"), source);
         let attempt = sequential_attempt();
@@ -271,14 +271,10 @@ impl Streaming {
                     }
                     wants_more(stdin.flush()).map(|_| ())
                 };
-                let variables = Variables::of_map(&task, &attempt, &self.commands)?;
-                Child::run(
-                    &self.commands.mapper,
-                    &variables,
-                    &Unwatched,
-                    &mut feed,
-                    &mut |stdout| take(stdout).map_err(failed),
-                )?;
+                let env = Variables::of_map(&task, &attempt, &self.commands)?;
+                Child::run(&self.commands.mapper, &env, &Unwatched, &mut feed, &mut |stdout| {
+                    consume(stdout).map_err(failed)
+                })?;
             }
         }
         Ok(())
@@ -313,8 +309,8 @@ impl Streaming {
         monitor: &dyn Monitor,
         buffer: &mut SortBuffer<KeyPartition>,
     ) -> Result<Counters, TaskError> {
-        let variables = Variables::of_map(task, attempt, &self.commands)?;
-        let rules = self.rules()?;
+        let env = Variables::of_map(task, attempt, &self.commands)?;
+        let settings = self.rules()?;
         let source = ShuffleFile::open(file, task.number)?;
         let mut paths = vec![PathBuf::new(); task.number as usize];
         paths.push(file.to_owned());
@@ -325,7 +321,7 @@ impl Streaming {
             for bucket in 0..attempt.reduces.max(1) {
                 let context = MergeContext {
                     fetch: &fetch,
-                    folder: &attempt.folder,
+                    dir: &attempt.folder,
                     name: &name,
                     memory_bytes: gather_bytes(attempt, true) as u64,
                     monitor,
@@ -333,7 +329,7 @@ impl Streaming {
                 let sorted = SortedRuns::prepare(&[source.bucket(bucket)?], context)?;
                 let mut merge = sorted.merge()?;
                 while let Some((key, value)) = merge.current() {
-                    if !wants_more(write_line(&mut stdin, rules.key(key), value))? {
+                    if !wants_more(write_line(&mut stdin, settings.key(key), value))? {
                         return Ok(());
                     }
                     merge.advance()?;
@@ -342,11 +338,11 @@ impl Streaming {
             wants_more(stdin.flush()).map(|_| ())
         };
         let record_bytes_max = attempt.record_bytes_max();
-        Child::run(combiner, &variables, monitor, &mut feed, &mut |stdout| {
-            let done = emit_lines(stdout, rules, buffer, record_bytes_max, |line, _| {
+        Child::run(combiner, &env, monitor, &mut feed, &mut |stdout| {
+            let result = emit_lines(stdout, settings, buffer, record_bytes_max, |line, _| {
                 self.commands.fields.cut_combined(line)
             });
-            done.map(drop)
+            result.map(drop)
         })
     }
 }
@@ -374,28 +370,28 @@ impl FedRecords {
 }
 
 /// Writes the lines of a batch, each with a newline.
-fn write_batch(to: &mut impl Write, batch: &Batch<'_>, keeps_bytes: bool) -> io::Result<()> {
+fn write_batch(out: &mut impl Write, batch: &Batch<'_>, keeps_bytes: bool) -> io::Result<()> {
     if !keeps_bytes && !batch.is_plain() {
-        return batch.records().try_for_each(|record| write_line(to, record.bytes, b""));
+        return batch.records().try_for_each(|record| write_line(out, record.bytes, b""));
     }
     let newline: &[u8] = if batch.bytes.ends_with(b"\n") { b"" } else { b"\n" };
-    to.write_all(batch.bytes).and_then(|()| to.write_all(newline))
+    out.write_all(batch.bytes).and_then(|()| out.write_all(newline))
 }
 
 /// Writes the selected records, each with a newline.
 fn feed_some(
-    to: &mut impl Write,
+    out: &mut impl Write,
     records: Records<'_>,
     first: u64,
     selection: &mut Selection<'_>,
-    chosen: &mut FedRecords,
+    selected: &mut FedRecords,
 ) -> Result<io::Result<()>, TaskError> {
     for (number, record) in (first..).zip(records) {
         if !selection.wants(number, &record)? {
             continue;
         }
-        chosen.add(&record);
-        if let Err(error) = write_line(to, record.bytes, b"") {
+        selected.add(&record);
+        if let Err(error) = write_line(out, record.bytes, b"") {
             return Ok(Err(error));
         }
     }
@@ -403,10 +399,10 @@ fn feed_some(
 }
 
 /// Writes a pair as a line. The separator is part of the value, so a line without one round-trips.
-fn write_line(to: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()> {
-    to.write_all(key)?;
-    to.write_all(value)?;
-    to.write_all(b"\n")
+fn write_line(out: &mut impl Write, key: &[u8], value: &[u8]) -> io::Result<()> {
+    out.write_all(key)?;
+    out.write_all(value)?;
+    out.write_all(b"\n")
 }
 
 /// Returns false if the command closed its stdin early, as `head` does. That is not an error: the
@@ -439,31 +435,31 @@ fn copy_lines(stdout: &mut dyn Read, output: &mut Output<'_>) -> Result<(), Task
     }
 }
 
-/// Splits each line of `stdout` with `cut` and emits the pair. Returns the number of lines that
+/// Splits each line of `stdout` with `split` and emits the pair. Returns the number of lines that
 /// have no separator but look like a key and a number.
 fn emit_lines(
     stdout: &mut dyn Read,
-    rules: &Rules,
+    settings: &Rules,
     buffer: &mut SortBuffer<KeyPartition>,
     record_bytes_max: usize,
-    cut: impl for<'a> Fn(&'a [u8], &'a mut Vec<u8>) -> (&'a [u8], &'a [u8]),
+    split: impl for<'a> Fn(&'a [u8], &'a mut Vec<u8>) -> (&'a [u8], &'a [u8]),
 ) -> Result<i64, TaskError> {
     let failed = |source| TaskError::files("read from", Path::new("a command"), source);
     let mut reader = BufReader::with_capacity(256 * 1024, stdout);
-    let (mut line, mut room, mut key_room) = (Vec::new(), Vec::new(), Vec::new());
-    let mut uncut = 0;
+    let (mut line, mut scratch, mut key_scratch) = (Vec::new(), Vec::new(), Vec::new());
+    let mut unsplit = 0;
     loop {
         line.clear();
         // Read past the limit, so that an oversized line is detected.
-        let most = record_bytes_max as u64 + 2;
-        let read = (&mut reader).take(most).read_until(b'\n', &mut line).map_err(failed)?;
+        let limit = record_bytes_max as u64 + 2;
+        let read = (&mut reader).take(limit).read_until(b'\n', &mut line).map_err(failed)?;
         if read == 0 {
-            return Ok(uncut);
+            return Ok(unsplit);
         }
         let line = line.strip_suffix(b"\n").unwrap_or(&line);
-        let (key, value) = cut(line, &mut room);
-        uncut += i64::from(value.is_empty() && is_like_a_pair(key));
-        rules.emit(key, value, &mut key_room, buffer)?;
+        let (key, value) = split(line, &mut scratch);
+        unsplit += i64::from(value.is_empty() && is_like_a_pair(key));
+        settings.emit(key, value, &mut key_scratch, buffer)?;
     }
 }
 
@@ -491,51 +487,55 @@ impl Program for Streaming {
         }
         let combiner = self.commands.combiner.as_deref();
         let limit = gather_bytes(attempt, combiner.is_some());
-        let rules = self.rules()?;
-        let partition = rules.partition(&self.commands);
+        let settings = self.rules()?;
+        let partition = settings.partition(&self.commands);
         let new_buffer = |spiller: Spiller| SortBuffer::new(partition.clone(), spiller, limit);
-        let mut figures = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
+        let mut stats = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
         let mut buffer = new_buffer(map_spiller(task, attempt)?);
         let mut selection = selection(task, attempt);
-        let mut uncut = 0;
+        let mut unsplit = 0;
         let mut counters =
-            self.run_mapper(task, attempt, monitor, &mut selection, &mut figures, &mut |stdout| {
-                let most = attempt.record_bytes_max();
-                uncut += emit_lines(stdout, rules, &mut buffer, most, |line, room| {
-                    self.commands.fields.cut(line, room)
-                })?;
+            self.run_mapper(task, attempt, monitor, &mut selection, &mut stats, &mut |stdout| {
+                let record_bytes_max = attempt.record_bytes_max();
+                unsplit += emit_lines(
+                    stdout,
+                    settings,
+                    &mut buffer,
+                    record_bytes_max,
+                    |line, scratch| self.commands.fields.cut(line, scratch),
+                )?;
                 Ok(())
             })?;
-        if uncut > 0 {
-            counters.add(OURS, UNCUT, uncut);
+        if unsplit > 0 {
+            counters.add(OURS, UNCUT, unsplit);
         }
         let skipped = selection.finish()?;
         let Some(combiner) = combiner else {
             let (writer, spilled, _) = buffer.finish().into_parts()?;
-            let done = finish_map(writer, spilled, counters, figures, task, attempt, monitor)?;
-            return Ok(MapOutput { skipped, ..done });
+            let result = finish_map(writer, spilled, counters, stats, task, attempt, monitor)?;
+            return Ok(MapOutput { skipped, ..result });
         };
         let (writer, spilled, _) = buffer.finish().into_parts()?;
         // Finish the mapper's output as a temporary shuffle file, then sort the combiner's output
         // into the final one.
         let file = writer.path().with_extension("uncombined");
         let failed = |source| TaskError::files("write", &file, source);
-        let section = writer.finish_as(&file).map_err(failed)?;
-        figures.spilled_bytes = section.stored_bytes;
+        let totals = writer.finish_as(&file).map_err(failed)?;
+        stats.spilled_bytes = totals.stored_bytes;
         let combined = map_spiller(task, attempt).and_then(|spiller| {
             let mut buffer = new_buffer(spiller);
-            let counted =
+            let command_counters =
                 self.run_combiner(combiner, &file, task, attempt, monitor, &mut buffer)?;
-            Ok((buffer, counted))
+            Ok((buffer, command_counters))
         });
         // The file is no longer needed, even on error. If removing it fails, it is removed with its
         // directory.
         let _ = fs::remove_file(&file);
-        let (buffer, counted) = combined?;
-        counters.add_all(&counted);
+        let (buffer, command_counters) = combined?;
+        counters.add_all(&command_counters);
         let (writer, _, _) = buffer.finish().into_parts()?;
-        let done = finish_map(writer, spilled, counters, figures, task, attempt, monitor)?;
-        Ok(MapOutput { skipped, ..done })
+        let result = finish_map(writer, spilled, counters, stats, task, attempt, monitor)?;
+        Ok(MapOutput { skipped, ..result })
     }
 
     fn probe(
@@ -546,8 +546,8 @@ impl Program for Streaming {
         monitor: &dyn Monitor,
     ) -> Result<(), TaskError> {
         let mut selection = Selection::only(records, &attempt.skip);
-        let mut figures = MapFigures::default();
-        self.run_mapper(task, attempt, monitor, &mut selection, &mut figures, &mut read_all)
+        let mut stats = MapFigures::default();
+        self.run_mapper(task, attempt, monitor, &mut selection, &mut stats, &mut read_all)
             .map(|_| ())
     }
 
@@ -558,12 +558,17 @@ impl Program for Streaming {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<ReduceOutput, TaskError> {
-        let variables = Variables::of_reduce(task, attempt, &self.commands)?;
-        let rules = self.rules()?;
-        let mut counted = Counters::default();
+        let env = Variables::of_reduce(task, attempt, &self.commands)?;
+        let settings = self.rules()?;
+        let mut command_counters = Counters::default();
         let mut output = reduce_with(task, fetch, attempt, monitor, &mut |merge, output| {
-            if rules.is_hadoop && self.commands.reducer == AGGREGATE {
-                return aggregate::reduce(rules, &self.commands.fields.reduce_input, merge, output);
+            if settings.is_hadoop && self.commands.reducer == AGGREGATE {
+                return aggregate::reduce(
+                    settings,
+                    &self.commands.fields.reduce_input,
+                    merge,
+                    output,
+                );
             }
             let mut keys = 0;
             let has_input = merge.current().is_some();
@@ -577,55 +582,55 @@ impl Program for Streaming {
                         last.clear();
                         last.extend_from_slice(key);
                     }
-                    if !wants_more(write_line(&mut stdin, rules.key(key), value))? {
+                    if !wants_more(write_line(&mut stdin, settings.key(key), value))? {
                         return Ok(());
                     }
                     merge.advance()?;
                 }
                 wants_more(stdin.flush()).map(|_| ())
             };
-            let mut take = |stdout: &mut dyn Read| match rules.output_of(true) {
+            let mut consume = |stdout: &mut dyn Read| match settings.output_of(true) {
                 None => copy_lines(stdout, output),
                 Some(fields) if has_input => {
                     fields.copy(stdout, output, attempt.record_bytes_max())
                 }
                 Some(_) => read_all(stdout),
             };
-            counted =
-                Child::run(&self.commands.reducer, &variables, monitor, &mut feed, &mut take)?;
+            command_counters =
+                Child::run(&self.commands.reducer, &env, monitor, &mut feed, &mut consume)?;
             Ok(keys)
         })?;
-        output.counters.add_all(&counted);
+        output.counters.add_all(&command_counters);
         Ok(output)
     }
 
     fn sequential(&self, files: &[InputFile], output: &Path) -> Result<(), TaskError> {
         let failed = |source| TaskError::files("write", output, source);
-        let rules = self.rules()?;
+        let settings = self.rules()?;
         let mut pairs: Vec<(Vec<u8>, Vec<u8>)> = Vec::new();
         self.map_files(files, &mut |stdout| {
-            let (mut all, mut room, mut key_room) = (Vec::new(), Vec::new(), Vec::new());
-            stdout.read_to_end(&mut all)?;
-            for line in all.strip_suffix(b"\n").unwrap_or(&all).split(|byte| *byte == b'\n') {
-                let (key, value) = self.commands.fields.cut(line, &mut room);
-                pairs.push((rules.encode_key(key, &mut key_room).to_vec(), value.to_vec()));
+            let (mut bytes, mut scratch, mut key_scratch) = (Vec::new(), Vec::new(), Vec::new());
+            stdout.read_to_end(&mut bytes)?;
+            for line in bytes.strip_suffix(b"\n").unwrap_or(&bytes).split(|byte| *byte == b'\n') {
+                let (key, value) = self.commands.fields.cut(line, &mut scratch);
+                pairs.push((settings.encode_key(key, &mut key_scratch).to_vec(), value.to_vec()));
             }
-            if all.is_empty() {
+            if bytes.is_empty() {
                 pairs.pop();
             }
             Ok(())
         })?;
-        pairs.sort_by(|one, two| one.0.cmp(&two.0));
+        pairs.sort_by(|a, b| a.0.cmp(&b.0));
         let task = ReduceTask { number: 0, maps: 1 };
-        let variables = Variables::of_reduce(task, &sequential_attempt(), &self.commands)?;
+        let env = Variables::of_reduce(task, &sequential_attempt(), &self.commands)?;
         let mut feed = |stdin: Stdin<'_>| -> Result<(), TaskError> {
             let mut stdin = io::BufWriter::new(stdin);
             for (key, value) in &pairs {
-                wants_more(write_line(&mut stdin, rules.key(key), value))?;
+                wants_more(write_line(&mut stdin, settings.key(key), value))?;
             }
             wants_more(stdin.flush()).map(|_| ())
         };
-        Child::run(&self.commands.reducer, &variables, &Unwatched, &mut feed, &mut |stdout| {
+        Child::run(&self.commands.reducer, &env, &Unwatched, &mut feed, &mut |stdout| {
             let mut file = fs::File::create(output).map_err(failed)?;
             io::copy(stdout, &mut file).map(|_| ()).map_err(failed)
         })?;

@@ -33,25 +33,25 @@ impl FromStr for Order {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (mut parts, mut all) = (Vec::new(), WHOLE_KEY);
+        let (mut parts, mut global) = (Vec::new(), WHOLE_KEY);
         let mut words = text.split_whitespace();
         while let Some(word) = words.next() {
-            let wrong = || {
+            let invalid = || {
                 format!("`{word}` is not -n, -r or -kFIELD[.CHARACTER][nr][,FIELD[.CHARACTER][nr]]")
             };
-            let options = word.strip_prefix('-').ok_or_else(wrong)?;
+            let options = word.strip_prefix('-').ok_or_else(invalid)?;
             if let Some(part) = options.strip_prefix('k') {
                 let part = if part.is_empty() { words.next().unwrap_or_default() } else { part };
-                parts.push(KeyPart::parse(part).ok_or_else(wrong)?);
-            } else if options.is_empty() || !all.take_options(options) {
-                return Err(wrong());
+                parts.push(KeyPart::parse(part).ok_or_else(invalid)?);
+            } else if options.is_empty() || !global.take_options(options) {
+                return Err(invalid());
             }
         }
         for part in parts.iter_mut().filter(|part| !part.numeric && !part.reverse) {
-            (part.numeric, part.reverse) = (all.numeric, all.reverse);
+            (part.numeric, part.reverse) = (global.numeric, global.reverse);
         }
         if parts.is_empty() {
-            parts.push(all);
+            parts.push(global);
         }
         Ok(Self { parts })
     }
@@ -61,11 +61,11 @@ impl KeyPart {
     fn parse(text: &str) -> Option<Self> {
         let mut part = WHOLE_KEY;
         let mut position = |text: &str, character: usize| {
-            let options = text.trim_start_matches(|it: char| it.is_ascii_digit() || it == '.');
-            let place = text.get(..text.len() - options.len())?;
-            let (field, character) = match place.split_once('.') {
+            let options = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
+            let position_text = text.get(..text.len() - options.len())?;
+            let (field, character) = match position_text.split_once('.') {
                 Some((field, character)) => (field, character.parse().ok()?),
-                None => (place, character),
+                None => (position_text, character),
             };
             let field = field.parse().ok().filter(|field| *field > 0)?;
             part.take_options(options).then_some((field, character))
@@ -86,7 +86,7 @@ impl KeyPart {
     /// Returns the compared part of `key`, which is empty if the key has too few fields.
     fn of<'a>(&self, key: &'a [u8], separator: &[u8]) -> &'a [u8] {
         let Some(field) = start_of(key, separator, self.from.0) else { return b"" };
-        let begin = field + self.from.1 - 1;
+        let begin_offset = field + self.from.1 - 1;
         let end = match self.to {
             Some((field, 0)) => {
                 start_of(key, separator, field + 1).map(|next| next - separator.len())
@@ -97,19 +97,19 @@ impl KeyPart {
             None => None,
         };
         let end = end.unwrap_or(key.len()).min(key.len());
-        key.get(begin..end).unwrap_or_default()
+        key.get(begin_offset..end).unwrap_or_default()
     }
 
-    fn encode(&self, key: &[u8], separator: &[u8], to: &mut Vec<u8>) {
-        let begins = to.len();
+    fn encode(&self, key: &[u8], separator: &[u8], out: &mut Vec<u8>) {
+        let start = out.len();
         let part = self.of(key, separator);
         if self.numeric {
-            encode_number(part, to)
+            encode_number(part, out)
         } else {
-            encode_text(part, to)
+            encode_text(part, out)
         }
         if self.reverse {
-            to.iter_mut().skip(begins).for_each(|byte| *byte = !*byte);
+            out.iter_mut().skip(start).for_each(|byte| *byte = !*byte);
         }
     }
 }
@@ -119,51 +119,51 @@ fn start_of(key: &[u8], separator: &[u8], field: usize) -> Option<usize> {
     if field == 1 {
         return Some(0);
     }
-    let found = memchr::memmem::find_iter(key, separator).nth(field - 2)?;
-    Some(found + separator.len())
+    let offset = memchr::memmem::find_iter(key, separator).nth(field - 2)?;
+    Some(offset + separator.len())
 }
 
 /// Encodes text with a terminator of two zero bytes. A zero in the text is escaped as `00 ff`,
 /// which sorts after the terminator.
-fn encode_text(text: &[u8], to: &mut Vec<u8>) {
+fn encode_text(text: &[u8], out: &mut Vec<u8>) {
     for byte in text {
-        to.push(*byte);
+        out.push(*byte);
         if *byte == 0 {
-            to.push(0xff);
+            out.push(0xff);
         }
     }
-    to.extend([0, 0]);
+    out.extend([0, 0]);
 }
 
 /// Encodes a number as its sign, its count of integer digits, and its digits. Non-numeric text
 /// counts as 0.
-fn encode_number(text: &[u8], to: &mut Vec<u8>) {
+fn encode_number(text: &[u8], out: &mut Vec<u8>) {
     let text = text.trim_ascii_start();
     let (text, is_negative) = match text.strip_prefix(b"-") {
         Some(text) => (text, true),
         None => (text, false),
     };
     let digits = |text: &[u8]| text.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let (whole, rest) = text.split_at(digits(text));
-    let zeros = whole.iter().take_while(|byte| **byte == b'0').count();
-    let whole = whole.get(zeros..).unwrap_or_default();
+    let (integer, rest) = text.split_at(digits(text));
+    let zeros = integer.iter().take_while(|byte| **byte == b'0').count();
+    let integer = integer.get(zeros..).unwrap_or_default();
     let rest = rest.strip_prefix(b".").unwrap_or_default();
     let mut fraction = rest.get(..digits(rest)).unwrap_or_default();
     while let Some(shorter) = fraction.strip_suffix(b"0") {
         fraction = shorter;
     }
-    if whole.is_empty() && fraction.is_empty() {
-        to.push(2);
+    if integer.is_empty() && fraction.is_empty() {
+        out.push(2);
         return;
     }
-    to.push(if is_negative { 1 } else { 3 });
-    let begins = to.len();
-    to.extend((whole.len() as u32).to_be_bytes());
-    to.extend(whole);
-    to.extend(fraction);
-    to.push(0);
+    out.push(if is_negative { 1 } else { 3 });
+    let start = out.len();
+    out.extend((integer.len() as u32).to_be_bytes());
+    out.extend(integer);
+    out.extend(fraction);
+    out.push(0);
     if is_negative {
-        to.iter_mut().skip(begins).for_each(|byte| *byte = !*byte);
+        out.iter_mut().skip(start).for_each(|byte| *byte = !*byte);
     }
 }
 
@@ -173,13 +173,13 @@ impl Order {
         self.parts.iter().map(|part| part.to.map_or(part.from.0, |to| to.0)).max().unwrap_or(1)
     }
 
-    /// Replaces the content of `to` with the encoded key.
-    pub(super) fn encode(&self, key: &[u8], separator: &[u8], to: &mut Vec<u8>) {
-        to.clear();
-        self.parts.iter().for_each(|part| part.encode(key, separator, to));
-        let length = to.len() as u32;
-        to.extend_from_slice(key);
-        to.extend(length.to_be_bytes());
+    /// Replaces the content of `out` with the encoded key.
+    pub(super) fn encode(&self, key: &[u8], separator: &[u8], out: &mut Vec<u8>) {
+        out.clear();
+        self.parts.iter().for_each(|part| part.encode(key, separator, out));
+        let length = out.len() as u32;
+        out.extend_from_slice(key);
+        out.extend(length.to_be_bytes());
     }
 }
 
@@ -198,10 +198,10 @@ mod tests {
     fn sorted(order: &str, keys: &[String]) -> Vec<String> {
         let order: Order = order.parse().expect(order);
         let encode = |key: &String| {
-            let mut room = Vec::new();
-            order.encode(key.as_bytes(), b".", &mut room);
-            assert_eq!(decode(&room), key.as_bytes());
-            room
+            let mut encoded = Vec::new();
+            order.encode(key.as_bytes(), b".", &mut encoded);
+            assert_eq!(decode(&encoded), key.as_bytes());
+            encoded
         };
         let mut keys = keys.to_vec();
         keys.sort_by_cached_key(encode);
@@ -210,17 +210,17 @@ mod tests {
 
     /// Sorts with GNU sort. Returns `None` if it is not available.
     fn sorted_by_shell(order: &str, keys: &[String]) -> Option<Vec<String>> {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = folder.path().join("keys");
+        let dir = tempfile::tempdir().expect("temp dir");
+        let file = dir.path().join("keys");
         std::fs::write(&file, keys.join("\n")).expect("written");
         let mut sort = Command::new("sort");
         sort.args(order.split_whitespace()).args(["-t", "."]).arg(file).env("LC_ALL", "C");
-        let done = sort.stderr(Stdio::null()).output().ok()?;
-        Some(String::from_utf8(done.stdout).ok()?.lines().map(str::to_owned).collect())
+        let output = sort.stderr(Stdio::null()).output().ok()?;
+        Some(String::from_utf8(output.stdout).ok()?.lines().map(str::to_owned).collect())
     }
 
     #[test]
-    fn keys_are_in_the_order_of_sort() {
+    fn order_matches_gnu_sort() {
         let mut keys = Vec::new();
         for first in ["a", "ab", "", "b", "-7", "007", "70", "-70", "x"] {
             for second in ["", "1", "10", "9", "-1", "-10", "0", "-0", "abc", "1a"] {
@@ -239,23 +239,23 @@ mod tests {
             "-k 2,2n -k1,1n",
             "-k1,1.1 -k2,2n",
         ] {
-            let Some(expect) = sorted_by_shell(order, &keys) else { return };
-            assert_eq!(sorted(order, &keys), expect, "{order}");
+            let Some(expected) = sorted_by_shell(order, &keys) else { return };
+            assert_eq!(sorted(order, &keys), expected, "{order}");
         }
         let numbers = ["-1.5", "-1.05", "-0.5", "0.0", ".25", "1", "1.5", "1.55", "12"];
         let numbers = numbers.map(str::to_owned);
         let order: Order = "-n".parse().expect("an order");
         let encoded = numbers.iter().map(|number| {
-            let mut room = Vec::new();
-            order.encode(number.as_bytes(), b"\t", &mut room);
-            room
+            let mut buf = Vec::new();
+            order.encode(number.as_bytes(), b"\t", &mut buf);
+            buf
         });
         assert!(encoded.is_sorted());
         assert_eq!(sorted("-r", &["a".into(), "ab".into(), "b".into()]), ["b", "ab", "a"]);
     }
 
     #[test]
-    fn what_is_no_order_is_refused() {
+    fn rejects_invalid_order() {
         for bad in ["k1", "-", "-k", "-k0", "-k1,0", "-f", "-k1f", "-k1.0", "-k1,x", "-k1,2,3"] {
             assert!(bad.parse::<Order>().is_err(), "{bad}");
         }

@@ -74,23 +74,23 @@ impl KeyPartition {
     fn deciding<'a>(&self, key: &'a [u8]) -> &'a [u8] {
         let Partitioning::Fields { from, to } = self.of else { return key };
         let length = self.separator.len();
-        let (mut field, mut begins, mut at) = (1, None, 0);
+        let (mut field, mut start, mut offset) = (1, None, 0);
         loop {
             if field == from {
-                begins = Some(at);
+                start = Some(offset);
             }
-            let rest = key.get(at..).unwrap_or_default();
-            let end = memchr::memmem::find(rest, &self.separator).map(|found| at + found);
-            match (begins, end) {
-                (Some(begins), Some(end)) if to == Some(field) => {
-                    return key.get(begins..end).unwrap_or_default();
+            let rest = key.get(offset..).unwrap_or_default();
+            let end = memchr::memmem::find(rest, &self.separator).map(|index| offset + index);
+            match (start, end) {
+                (Some(start), Some(end)) if to == Some(field) => {
+                    return key.get(start..end).unwrap_or_default();
                 }
-                (Some(begins), None) => return key.get(begins..).unwrap_or_default(),
-                (Some(begins), _) if to.is_none() => {
-                    return key.get(begins..).unwrap_or_default();
+                (Some(start), None) => return key.get(start..).unwrap_or_default(),
+                (Some(start), _) if to.is_none() => {
+                    return key.get(start..).unwrap_or_default();
                 }
                 (None, None) => return b"",
-                (_, Some(end)) => at = end + length,
+                (_, Some(end)) => offset = end + length,
             }
             field += 1;
         }
@@ -104,9 +104,9 @@ impl Partition for KeyPartition {
             return HashPartition.reduce_of(key, reduces);
         }
         // Hadoop's two partitioners use different initial hash values.
-        let first = if self.of == Partitioning::Key { 1 } else { 0 };
+        let seed = if self.of == Partitioning::Key { 1 } else { 0 };
         let add = |hash: i32, byte: &u8| hash.wrapping_mul(31).wrapping_add(i32::from(*byte as i8));
-        (key.iter().fold(first, add) & i32::MAX) as u32 % reduces.max(1)
+        (key.iter().fold(seed, add) & i32::MAX) as u32 % reduces.max(1)
     }
 }
 
@@ -115,8 +115,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fields_that_were_named_decide() {
-        for (how, separator, key, expect) in [
+    fn hashes_only_named_fields() {
+        for (spec, separator, key, expected) in [
             ("hash", ".", "a.b.c", "a.b.c"),
             ("first-field", ".", "a.b.c", "a"),
             ("first-field", ".", "abc", "abc"),
@@ -129,12 +129,13 @@ mod tests {
             ("-k2,2", ".", "a..c", ""),
             ("-k1,1", ".", "", ""),
         ] {
-            let of: Partitioning = how.parse().expect(how);
+            let partitioning: Partitioning = spec.parse().expect(spec);
             let separator = separator.into();
-            let partition = KeyPartition { of, separator, is_ordered: false, is_hadoop: false };
-            let found = partition.deciding(key.as_bytes());
-            assert_eq!(found, expect.as_bytes(), "{how} {key}");
-            assert_eq!(of.to_string().parse(), Ok(of));
+            let partition =
+                KeyPartition { of: partitioning, separator, is_ordered: false, is_hadoop: false };
+            let actual = partition.deciding(key.as_bytes());
+            assert_eq!(actual, expected.as_bytes(), "{spec} {key}");
+            assert_eq!(partitioning.to_string().parse(), Ok(partitioning));
         }
         for bad in ["", "-k", "-k0", "-k2,1", "-k1.2,3", "-k1,x", "second-field"] {
             assert!(bad.parse::<Partitioning>().is_err(), "{bad}");

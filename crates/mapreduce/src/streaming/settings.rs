@@ -52,8 +52,8 @@ impl Rules {
     /// Returns a human-readable message if a variable is invalid.
     pub(super) fn of(commands: &Commands) -> Result<Self, String> {
         let variable = |name: &str| {
-            let found = commands.environment.iter().rfind(|(other, _)| other == name);
-            found.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
+            let entry = commands.environment.iter().rfind(|(other, _)| other == name);
+            entry.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty())
         };
         let bytes = |name: &str| variable(name).unwrap_or("\t").as_bytes().to_vec();
         let is_hadoop = variable(HADOOP) == Some("true");
@@ -62,15 +62,15 @@ impl Rules {
             true => bytes("mapreduce_map_output_key_field_separator"),
             false => fields.map_output.clone(),
         };
-        let written = bytes("mapreduce_output_textoutputformat_separator");
+        let output_separator = bytes("mapreduce_output_textoutputformat_separator");
         let key_fields = variable("stream_num_reduce_output_key_fields").unwrap_or("1");
         let key_fields = key_fields
             .parse()
             .map_err(|_| format!("invalid number of key fields: {key_fields}"))?;
-        let of_mapper = OutputFields {
+        let mapper_output = OutputFields {
             separator: fields.map_output.clone(),
             key_fields: fields.key_fields as usize,
-            written: written.clone(),
+            written: output_separator.clone(),
         };
         let separator = bytes("stream_reduce_output_field_separator");
         Ok(Self {
@@ -78,7 +78,10 @@ impl Rules {
             order: variable(ORDER).map(str::parse).transpose()?,
             key_separator,
             reduce_input: fields.reduce_input.clone(),
-            output: [of_mapper, OutputFields { separator, key_fields, written }],
+            output: [
+                mapper_output,
+                OutputFields { separator, key_fields, written: output_separator },
+            ],
         })
     }
 
@@ -96,19 +99,19 @@ impl Rules {
         &self,
         key: &[u8],
         value: &[u8],
-        room: &mut Vec<u8>,
+        scratch: &mut Vec<u8>,
         buffer: &mut SortBuffer<KeyPartition>,
     ) -> Result<(), TaskError> {
         let value = if self.is_hadoop && value.is_empty() { &self.reduce_input } else { value };
-        buffer.emit(self.encode_key(key, room), value);
+        buffer.emit(self.encode_key(key, scratch), value);
         emitted(buffer)
     }
 
-    /// Returns the key as it is stored in the shuffle, using `room` if it needs a sort prefix.
-    pub(super) fn encode_key<'a>(&self, key: &'a [u8], room: &'a mut Vec<u8>) -> &'a [u8] {
+    /// Returns the key as it is stored in the shuffle, using `scratch` if it needs a sort prefix.
+    pub(super) fn encode_key<'a>(&self, key: &'a [u8], scratch: &'a mut Vec<u8>) -> &'a [u8] {
         let Some(order) = &self.order else { return key };
-        order.encode(key, &self.key_separator, room);
-        room
+        order.encode(key, &self.key_separator, scratch);
+        scratch
     }
 
     /// Strips the sort prefix from a shuffled key.
@@ -134,16 +137,17 @@ impl OutputFields {
         let failed = |source| TaskError::files("read from", Path::new("a command"), source);
         let mut reader = BufReader::with_capacity(256 * 1024, stdout);
         let mut line = Vec::new();
-        let most = line_bytes_max as u64;
+        let limit = line_bytes_max as u64;
         loop {
             line.clear();
-            let read = (&mut reader).take(most + 2).read_until(b'\n', &mut line).map_err(failed)?;
+            let read =
+                (&mut reader).take(limit + 2).read_until(b'\n', &mut line).map_err(failed)?;
             if read == 0 {
                 return Ok(());
             }
             let line = line.strip_suffix(b"\n").unwrap_or(&line);
-            if line.len() as u64 > most {
-                return Err(TaskError::PairTooLarge { bytes: line.len() as u64, limit: most });
+            if line.len() as u64 > limit {
+                return Err(TaskError::PairTooLarge { bytes: line.len() as u64, limit: limit });
             }
             let end = memmem::find_iter(line, &self.separator).nth(self.key_fields.max(1) - 1);
             let (key, value) = line.split_at(end.unwrap_or(line.len()));

@@ -26,18 +26,18 @@ impl StderrSummary {
         mut log: Option<File>,
         status: impl Fn(&str),
     ) -> StderrSummary {
-        let mut said = StderrSummary::default();
+        let mut summary = StderrSummary::default();
         let mut reader = BufReader::new(stderr);
         let mut line = Vec::new();
         loop {
             line.clear();
             match (&mut reader).take(LINE_BYTES_MAX).read_until(b'\n', &mut line) {
                 // Treat a read error as EOF. The exit code still decides the outcome.
-                Ok(0) | Err(_) => return said,
+                Ok(0) | Err(_) => return summary,
                 Ok(_) => {
                     // A log write error, such as a full disk, does not fail the attempt.
                     let _ = log.as_mut().map(|log| log.write_all(&line));
-                    said.line(&line, &status);
+                    summary.line(&line, &status);
                 }
             }
         }
@@ -48,12 +48,12 @@ impl StderrSummary {
             && let Some((group, name, amount)) = parsed(counter)
         {
             self.counters.add(&group, &name, amount);
-        } else if let Some(said) = line.strip_prefix(b"reporter:status:") {
-            status(String::from_utf8_lossy(said).trim());
+        } else if let Some(text) = line.strip_prefix(b"reporter:status:") {
+            status(String::from_utf8_lossy(text).trim());
         } else {
             self.kept.extend(line);
-            let surplus = self.kept.len().saturating_sub(KEPT_BYTES);
-            self.kept.drain(..surplus);
+            let excess = self.kept.len().saturating_sub(KEPT_BYTES);
+            self.kept.drain(..excess);
         }
     }
 
@@ -77,25 +77,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_are_counted_and_the_rest_is_kept() {
+    fn parses_counters_and_status() {
         let statuses = std::cell::RefCell::new(Vec::new());
-        let said = StderrSummary::read(
+        let summary = StderrSummary::read(
             &b"reporter:counter:g,n,2\nhello\nreporter:status:half\n\
                reporter:counter:g,n,-5\nreporter:counter:g,a, b,1\nreporter:counter:broken\n"[..],
             None,
             |status| statuses.borrow_mut().push(status.to_owned()),
         );
         assert_eq!(statuses.into_inner(), ["half"]);
-        assert_eq!(said.counters.get("g", "n"), -3);
-        assert_eq!(said.counters.get("g", "a, b"), 1);
-        assert_eq!(said.text(), "hello\nreporter:counter:broken");
+        assert_eq!(summary.counters.get("g", "n"), -3);
+        assert_eq!(summary.counters.get("g", "a, b"), 1);
+        assert_eq!(summary.text(), "hello\nreporter:counter:broken");
     }
 
     #[test]
-    fn only_the_end_is_kept() {
+    fn keeps_only_tail() {
         let text = format!("{}end", "x".repeat(100_000));
-        let said = StderrSummary::read(text.as_bytes(), None, |_| {});
-        assert_eq!(said.text().len(), KEPT_BYTES);
-        assert!(said.text().ends_with("xend"));
+        let summary = StderrSummary::read(text.as_bytes(), None, |_| {});
+        assert_eq!(summary.text().len(), KEPT_BYTES);
+        assert!(summary.text().ends_with("xend"));
     }
 }

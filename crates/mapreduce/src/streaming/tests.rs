@@ -11,15 +11,8 @@ fn commands(mapper: &str, combiner: Option<&str>, reducer: &str) -> Streaming {
     Streaming::new(Commands { combiner, ..Commands::new(mapper, reducer) })
 }
 
-fn attempt(folder: &Path, reduces: u32, memory_bytes: u64) -> Attempt {
-    Attempt {
-        job: 1,
-        attempt: 1,
-        reduces,
-        memory_bytes,
-        folder: folder.to_owned(),
-        skip: Vec::new(),
-    }
+fn attempt(dir: &Path, reduces: u32, memory_bytes: u64) -> Attempt {
+    Attempt { job: 1, attempt: 1, reduces, memory_bytes, folder: dir.to_owned(), skip: Vec::new() }
 }
 
 fn run(
@@ -28,8 +21,8 @@ fn run(
     split_bytes: u64,
     reduces: u32,
 ) -> Result<(Vec<u8>, Counters), TaskError> {
-    let folder = tempfile::tempdir().unwrap();
-    let attempt = attempt(folder.path(), reduces, 1 << 18);
+    let dir = tempfile::tempdir().unwrap();
+    let attempt = attempt(dir.path(), reduces, 1 << 18);
     let tasks = plan(&list(&[input.to_str().unwrap()]).unwrap(), split_bytes);
     let mut counters = Counters::default();
     let mut paths = Vec::new();
@@ -39,15 +32,15 @@ fn run(
         paths.push(output.file);
     }
     let fetch = LocalFetch::new(paths);
-    let mut all = Vec::new();
+    let mut combined = Vec::new();
     for number in 0..reduces {
         let task = ReduceTask { number, maps: tasks.len() as u32 };
         let output = program.reduce(task, &fetch, &attempt, &Unwatched)?;
         counters.add_all(&output.counters);
-        let path = commit(&output.file, folder.path(), number).unwrap();
-        all.extend(fs::read(path).unwrap());
+        let path = commit(&output.file, dir.path(), number).unwrap();
+        combined.extend(fs::read(path).unwrap());
     }
-    Ok((all, counters))
+    Ok((combined, counters))
 }
 
 fn sorted(bytes: &[u8]) -> Vec<Vec<u8>> {
@@ -58,12 +51,12 @@ fn sorted(bytes: &[u8]) -> Vec<Vec<u8>> {
 }
 
 fn input() -> (tempfile::TempDir, PathBuf) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("in.txt");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("in.txt");
     let lines: String =
         (0..20_000).map(|n| format!("w{} and x{} and\n", n % 97, n % 1013)).collect();
     fs::write(&path, lines + "no newline at the end").unwrap();
-    (folder, path)
+    (dir, path)
 }
 
 const MAPPER: &str = r#"tr ' ' '\n' | awk '{ print $0 "\t1" }'"#;
@@ -73,36 +66,36 @@ const REDUCER: &str = r#"awk -F'\t' '
     END { if (NR > 0) print last "\t" sum }'"#;
 
 #[test]
-fn a_shell_pipe_gives_the_same() {
-    let (_folder, path) = input();
+fn matches_shell_pipeline() {
+    let (_dir, path) = input();
     let pipe = format!("cat {} | {MAPPER} | LC_ALL=C sort | {REDUCER}", path.display());
-    let expect = Command::new("/bin/sh").args(["-c", &pipe]).output().unwrap().stdout;
-    assert!(expect.len() > 1000);
+    let expected = Command::new("/bin/sh").args(["-c", &pipe]).output().unwrap().stdout;
+    assert!(expected.len() > 1000);
     for combiner in [None, Some(REDUCER)] {
         let program = commands(MAPPER, combiner, REDUCER);
-        let (found, _) = run(&program, &path, 100_000, 3).unwrap();
-        assert!(sorted(&found) == sorted(&expect), "combiner {combiner:?}");
-        let folder = tempfile::tempdir().unwrap();
-        let output = folder.path().join("out");
+        let (actual, _) = run(&program, &path, 100_000, 3).unwrap();
+        assert!(sorted(&actual) == sorted(&expected), "combiner {combiner:?}");
+        let dir = tempfile::tempdir().unwrap();
+        let output = dir.path().join("out");
         program.sequential(&list(&[path.to_str().unwrap()]).unwrap(), &output).unwrap();
-        assert!(sorted(&fs::read(output).unwrap()) == sorted(&expect));
+        assert!(sorted(&fs::read(output).unwrap()) == sorted(&expected));
     }
 }
 
 #[test]
-fn lines_come_out_as_they_went_in() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("in");
+fn lines_pass_through_unchanged() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("in");
     let bytes = b"no tab\nkey\tvalue\ttwo\n\tno key\n\nkey\t\n\xff\xfe\tbytes\n";
     fs::write(&path, bytes).unwrap();
-    let (found, _) = run(&commands("cat", None, "cat"), &path, 1 << 20, 1).unwrap();
-    assert_eq!(sorted(&found), sorted(bytes));
-    assert!(found.ends_with(b"key\tvalue\ttwo\nkey\t\nno tab\n\xff\xfe\tbytes\n"));
+    let (actual, _) = run(&commands("cat", None, "cat"), &path, 1 << 20, 1).unwrap();
+    assert_eq!(sorted(&actual), sorted(bytes));
+    assert!(actual.ends_with(b"key\tvalue\ttwo\nkey\t\nno tab\n\xff\xfe\tbytes\n"));
 }
 
 #[test]
-fn a_command_that_fails_fails_the_attempt_with_what_it_said() {
-    let (_folder, path) = input();
+fn failed_command_reports_stderr() {
+    let (_dir, path) = input();
     for program in [
         commands("cat >/dev/null; echo broken >&2; exit 3", None, "cat"),
         commands("cat", None, "head -n 1; echo broken >&2; exit 3"),
@@ -117,15 +110,15 @@ fn a_command_that_fails_fails_the_attempt_with_what_it_said() {
 }
 
 #[test]
-fn a_command_need_not_read_everything() {
-    let (_folder, path) = input();
-    let (found, _) = run(&commands("head -n 1", None, "cat"), &path, 1 << 30, 1).unwrap();
-    assert_eq!(found, b"w0 and x0 and\n");
+fn command_may_close_stdin_early() {
+    let (_dir, path) = input();
+    let (actual, _) = run(&commands("head -n 1", None, "cat"), &path, 1 << 30, 1).unwrap();
+    assert_eq!(actual, b"w0 and x0 and\n");
 }
 
 #[test]
-fn counters_on_stderr_are_counted_over_all_tasks() {
-    let (_folder, path) = input();
+fn stderr_counters_sum_over_tasks() {
+    let (_dir, path) = input();
     let mapper =
         "awk '{ print } END { print \"reporter:counter:lines,read,\" NR > \"/dev/stderr\" }'";
     let (_, counters) = run(&commands(mapper, None, "cat"), &path, 50_000, 2).unwrap();
@@ -133,14 +126,14 @@ fn counters_on_stderr_are_counted_over_all_tasks() {
 }
 
 #[test]
-fn commands_know_their_task() {
-    let (_folder, path) = input();
+fn commands_get_task_variables() {
+    let (_dir, path) = input();
     let mapper = "cat >/dev/null; echo $mapreduce_map_input_file $mapreduce_task_partition \
                   $mapreduce_task_ismap $mapreduce_map_input_start";
-    let (found, _) = run(&commands(mapper, None, "cat"), &path, 200_000, 1).unwrap();
+    let (actual, _) = run(&commands(mapper, None, "cat"), &path, 200_000, 1).unwrap();
     let name = path.display();
     assert_eq!(
-        String::from_utf8(found).unwrap(),
+        String::from_utf8(actual).unwrap(),
         format!("{name} 0 true 0\n{name} 1 true 200000\n")
     );
 }
@@ -156,20 +149,20 @@ impl Monitor for Late {
 }
 
 #[test]
-fn a_command_that_hangs_is_killed_when_the_attempt_is_cancelled() {
-    let (_folder, path) = input();
-    let folder = tempfile::tempdir().unwrap();
+fn cancellation_kills_hung_command() {
+    let (_dir, path) = input();
+    let dir = tempfile::tempdir().unwrap();
     let tasks = plan(&list(&[path.to_str().unwrap()]).unwrap(), 1 << 30);
     let start = std::time::Instant::now();
     let program = commands("sleep 1000; true", None, "cat");
-    let attempt = attempt(folder.path(), 1, 1 << 20);
+    let attempt = attempt(dir.path(), 1, 1 << 20);
     let error = program.map(&tasks[0], &attempt, &Late(start)).unwrap_err();
     assert!(matches!(error, TaskError::Cancelled), "{error}");
     assert!(start.elapsed().as_secs() < 60);
 }
 
 #[test]
-fn a_missing_command_is_found_before_it_runs() {
+fn check_command_detects_missing_program() {
     assert!(check_command("cat -n").is_ok());
     assert!(check_command("A=1 cat").is_ok());
     assert!(check_command("no-such-command-here -x").unwrap_err().contains("no-such-command-here"));
@@ -177,9 +170,9 @@ fn a_missing_command_is_found_before_it_runs() {
 }
 
 #[test]
-fn a_record_that_kills_a_command_is_found_by_probing_and_skipped() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("in");
+fn probes_find_and_skip_bad_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("in");
     fs::write(&path, "a\nb\ndie\nc").unwrap();
     let mapper = "while read line; do [ \"$line\" != die ] || exit 9; echo $line; done";
     let program = commands(mapper, None, "cat");
@@ -198,48 +191,48 @@ fn a_record_that_kills_a_command_is_found_by_probing_and_skipped() {
 }
 
 #[test]
-fn without_reduces_the_output_is_what_the_mappers_write() {
-    let (_folder, path) = input();
+fn map_only_job_writes_mapper_output() {
+    let (_dir, path) = input();
     let program = commands("cut -d ' ' -f 3; echo reporter:counter:g,runs,1 >&2", None, "");
     let work = tempfile::tempdir().unwrap();
     let mut attempt = attempt(work.path(), 0, 1 << 20);
     let tasks = plan(&list(&[path.to_str().unwrap()]).unwrap(), 100_000);
-    let (mut all, mut lines, mut counters) = (Vec::new(), 0, Counters::default());
+    let (mut combined, mut lines, mut counters) = (Vec::new(), 0, Counters::default());
     for task in &tasks {
         let output = program.map(task, &attempt, &Unwatched).unwrap();
         lines += output.figures.output_records;
         counters.add_all(&output.counters);
-        all.extend(fs::read(output.file).unwrap());
+        combined.extend(fs::read(output.file).unwrap());
     }
     let command = format!("cut -d ' ' -f 3 {}", path.display());
-    let expect = Command::new("/bin/sh").args(["-c", &command]).output().unwrap().stdout;
-    assert!(tasks.len() > 2 && all == expect, "{} bytes", all.len());
+    let expected = Command::new("/bin/sh").args(["-c", &command]).output().unwrap().stdout;
+    assert!(tasks.len() > 2 && combined == expected, "{} bytes", combined.len());
     assert_eq!((lines, counters.get("g", "runs")), (20_001, tasks.len() as i64));
-    let alone = work.path().join("alone");
-    program.sequential_maps(&list(&[path.to_str().unwrap()]).unwrap(), &alone).unwrap();
-    assert!(fs::read(alone).unwrap() == expect);
+    let sequential_output = work.path().join("alone");
+    program.sequential_maps(&list(&[path.to_str().unwrap()]).unwrap(), &sequential_output).unwrap();
+    assert!(fs::read(sequential_output).unwrap() == expected);
     attempt.attempt = 2;
     let failing = commands("cat; exit 1", None, "");
     assert!(failing.map(&tasks[0], &attempt, &Unwatched).is_err());
-    let left = fs::read_dir(work.path()).unwrap().count();
-    assert_eq!(left, tasks.len() + 1, "a failed attempt leaves nothing");
+    let leftovers = fs::read_dir(work.path()).unwrap().count();
+    assert_eq!(leftovers, tasks.len() + 1, "a failed attempt leaves nothing");
 }
 
 #[test]
-fn separators_and_key_fields_are_those_of_the_options() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("in");
+fn honours_separator_options() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("in");
     fs::write(&path, "b.2.x.y\na.1.z\nb.2.w\nb.1.v\nalone\n").unwrap();
     let mut program = commands("cat", None, "cat; echo $COLOUR");
     program.commands.fields =
         Fields { map_output: b".".to_vec(), key_fields: 2, reduce_input: b" => ".to_vec() };
     program.commands.environment = vec![("COLOUR".into(), "blue".into())];
-    let expect = "a.1 => z\nalone\nb.1 => v\nb.2 => x.y\nb.2 => w\nblue\n";
-    let (found, _) = run(&program, &path, 1 << 20, 1).unwrap();
-    assert_eq!(String::from_utf8(found).unwrap(), expect);
-    let alone = folder.path().join("alone");
-    program.sequential(&list(&[path.to_str().unwrap()]).unwrap(), &alone).unwrap();
-    assert_eq!(fs::read_to_string(alone).unwrap(), expect);
+    let expected = "a.1 => z\nalone\nb.1 => v\nb.2 => x.y\nb.2 => w\nblue\n";
+    let (actual, _) = run(&program, &path, 1 << 20, 1).unwrap();
+    assert_eq!(String::from_utf8(actual).unwrap(), expected);
+    let sequential_output = dir.path().join("alone");
+    program.sequential(&list(&[path.to_str().unwrap()]).unwrap(), &sequential_output).unwrap();
+    assert_eq!(fs::read_to_string(sequential_output).unwrap(), expected);
 }
 
 #[derive(Default)]
@@ -258,8 +251,8 @@ impl Monitor for Listener {
 }
 
 #[test]
-fn what_a_command_says_of_itself_is_heard() {
-    let (_folder, path) = input();
+fn status_reaches_monitor() {
+    let (_dir, path) = input();
     let tasks = plan(&list(&[path.to_str().unwrap()]).unwrap(), 1 << 30);
     let work = tempfile::tempdir().unwrap();
     let program = commands("cat >/dev/null; echo 'reporter:status:half done' >&2", None, "cat");
@@ -270,18 +263,18 @@ fn what_a_command_says_of_itself_is_heard() {
 
 /// With more files than tasks, a task has several files and runs the mapper once for each.
 #[test]
-fn each_run_of_a_mapper_reads_one_file() {
-    let folder = tempfile::tempdir().unwrap();
+fn mapper_runs_once_per_file() {
+    let dir = tempfile::tempdir().unwrap();
     for number in 0..600 {
-        fs::write(folder.path().join(format!("f{number:03}")), format!("{number:03}\n")).unwrap();
+        fs::write(dir.path().join(format!("f{number:03}")), format!("{number:03}\n")).unwrap();
     }
-    let tasks = plan(&list(&[folder.path().to_str().unwrap()]).unwrap(), 1 << 20);
+    let tasks = plan(&list(&[dir.path().to_str().unwrap()]).unwrap(), 1 << 20);
     let task = &tasks[1];
     assert!(task.parts.len() > 1);
     let mapper = "[ ! -e mine ] && : >mine && while read -r line; do \
                   echo \"$line ${mapreduce_map_input_file##*/f}\"; done";
     let mut program = commands(mapper, None, "");
-    let script = folder.path().join("_files");
+    let script = dir.path().join("_files");
     fs::write(&script, "").unwrap();
     program.commands.files = ShippedFile::read(&[script]).unwrap();
     let work = tempfile::tempdir().unwrap();
@@ -303,14 +296,14 @@ fn each_run_of_a_mapper_reads_one_file() {
 }
 
 #[test]
-fn a_combiner_may_be_the_reducer_whatever_the_mapper_separates_with() {
-    let (_folder, path) = input();
+fn reducer_works_as_combiner_with_custom_separator() {
+    let (_dir, path) = input();
     let mapper = "tr ' ' '\\n' | awk '{ print $0 \",1\" }'";
     let fields = Fields { map_output: b",".to_vec(), ..Fields::default() };
-    let found = [None, Some(REDUCER)].map(|combiner| {
+    let actual = [None, Some(REDUCER)].map(|combiner| {
         let mut program = commands(mapper, combiner, REDUCER);
         program.commands.fields = fields.clone();
         sorted(&run(&program, &path, 100_000, 3).unwrap().0)
     });
-    assert!(found[0].len() > 1000 && found[0] == found[1]);
+    assert!(actual[0].len() > 1000 && actual[0] == actual[1]);
 }

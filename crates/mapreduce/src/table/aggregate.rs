@@ -33,20 +33,20 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Plans a job that runs `question` over `files` with `reduces` reduce tasks. Aligns the splits
+    /// Plans a job that runs `query` over `files` with `reduces` reduce tasks. Aligns the splits
     /// in `tasks` to row boundaries.
     ///
     /// # Errors
     /// Fails if a file cannot be read or lacks a requested column.
     pub fn plan(
-        question: &Question,
+        query: &Question,
         hints: &Hints,
         files: &[InputFile],
         tasks: &mut [MapTask],
         reduces: u32,
     ) -> Result<Answer, InputError> {
-        let tables = Tables::of(Some(&question.columns()), hints, files, tasks)?;
-        Ok(Answer { question: question.clone(), reduces, tables })
+        let tables = Tables::of(Some(&query.columns()), hints, files, tasks)?;
+        Ok(Answer { question: query.clone(), reduces, tables })
     }
 }
 
@@ -65,8 +65,8 @@ impl Job for AggregateJob {
     type Partition = ByGroup;
 
     fn mapper(&self) -> Rows<Groups> {
-        let AggregateJob { question, reduces, tables } = self;
-        let groups = Groups::new(question.clone(), tables.hints.decimal, *reduces);
+        let AggregateJob { question: query, reduces, tables } = self;
+        let groups = Groups::new(query.clone(), tables.hints.decimal, *reduces);
         Rows::new(Arc::clone(tables), groups)
     }
 
@@ -103,17 +103,19 @@ pub(super) struct TallyCombiner(Function);
 
 impl Combiner for TallyCombiner {
     #[inline]
-    fn fold(&mut self, key: &[u8], held: &mut Held<'_>, value: &[u8]) {
+    fn fold(&mut self, key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
         if key.first() == Some(&EVIDENCE) {
-            if let (Some(mut one), Some(two)) =
-                (Evidence::load(held.bytes()), Evidence::load(value))
+            if let (Some(mut total), Some(other)) =
+                (Evidence::load(accumulator.bytes()), Evidence::load(value))
             {
-                one.merge(two);
-                held.replace(&one.store());
+                total.merge(other);
+                accumulator.replace(&total.store());
             }
-        } else if let (Some(mut one), Some(two)) = (Tally::load(held.bytes()), Tally::load(value)) {
-            one.add(&two, self.0);
-            held.bytes_mut().copy_from_slice(&one.store());
+        } else if let (Some(mut total), Some(other)) =
+            (Tally::load(accumulator.bytes()), Tally::load(value))
+        {
+            total.add(&other, self.0);
+            accumulator.bytes_mut().copy_from_slice(&total.store());
         }
     }
 }
@@ -133,31 +135,31 @@ impl Reducer for ResultReducer {
         values: &mut Values<'_>,
         out: &mut Output<'_>,
     ) -> Result<(), TaskError> {
-        let damaged = || TaskError::user("a value is no tally");
+        let corrupt = || TaskError::user("corrupt partial aggregate");
         let Some((&GROUP, cells)) = key.split_first() else {
             while let Some(value) = values.next()? {
-                self.evidence.merge(Evidence::load(value).ok_or_else(damaged)?);
+                self.evidence.merge(Evidence::load(value).ok_or_else(corrupt)?);
             }
             return Ok(());
         };
-        let mark = match self.decimal {
-            Some(mark) => mark,
+        let separator = match self.decimal {
+            Some(separator) => separator,
             None => self.evidence.mark().map_err(TaskError::user)?,
         };
         let mut tally = Tally::nothing();
         while let Some(value) = values.next()? {
-            tally.add(&Tally::load(value).ok_or_else(damaged)?, self.function);
+            tally.add(&Tally::load(value).ok_or_else(corrupt)?, self.function);
         }
         self.row.clear();
         write_cells(cells, &mut self.row);
-        let result = tally.result(self.function, mark).map_err(TaskError::user)?;
+        let result = tally.result(self.function, separator).map_err(TaskError::user)?;
         self.row.extend_from_slice(result.as_bytes());
         out.line(&self.row)
     }
 }
 
 /// Writes a group key's cells as CSV, each followed by a comma.
-fn write_cells(mut key: &[u8], to: &mut Vec<u8>) {
+fn write_cells(mut key: &[u8], out: &mut Vec<u8>) {
     let mut cell = Vec::new();
     while let Some(zero) = memchr::memchr(0, key) {
         let (text, rest) = key.split_at_checked(zero).unwrap_or((key, b""));
@@ -169,15 +171,15 @@ fn write_cells(mut key: &[u8], to: &mut Vec<u8>) {
             continue;
         }
         if cell.iter().any(|byte| matches!(byte, b',' | b'"' | b'\n' | b'\r')) {
-            to.push(b'"');
+            out.push(b'"');
             for byte in &cell {
-                to.extend(std::iter::repeat_n(*byte, if *byte == b'"' { 2 } else { 1 }));
+                out.extend(std::iter::repeat_n(*byte, if *byte == b'"' { 2 } else { 1 }));
             }
-            to.push(b'"');
+            out.push(b'"');
         } else {
-            to.extend_from_slice(&cell);
+            out.extend_from_slice(&cell);
         }
-        to.push(b',');
+        out.push(b',');
         cell.clear();
     }
 }
@@ -196,12 +198,12 @@ fn as_input_error(error: TaskError, path: impl FnOnce() -> String) -> TaskError 
 
 impl Answer {
     fn program(&self) -> Compiled<AggregateJob> {
-        let Answer { question, reduces, tables } = self.clone();
-        Compiled(AggregateJob { question, reduces, tables: Arc::new(tables) })
+        let Answer { question: query, reduces, tables } = self.clone();
+        Compiled(AggregateJob { question: query, reduces, tables: Arc::new(tables) })
     }
 
     fn column(&self) -> String {
-        self.question.of.as_ref().map_or("the input".into(), |of| format!("column `{of}`"))
+        self.question.of.as_ref().map_or("the input".into(), |column| format!("column `{column}`"))
     }
 }
 
@@ -217,8 +219,8 @@ impl Program for Answer {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<MapOutput, TaskError> {
-        let done = self.program().map(task, attempt, monitor);
-        done.map_err(|error| as_input_error(error, || last_file(task)))
+        let result = self.program().map(task, attempt, monitor);
+        result.map_err(|error| as_input_error(error, || last_file(task)))
     }
 
     fn probe(
@@ -238,13 +240,13 @@ impl Program for Answer {
         attempt: &Attempt,
         monitor: &dyn Monitor,
     ) -> Result<ReduceOutput, TaskError> {
-        let done = self.program().reduce(task, fetch, attempt, monitor);
-        done.map_err(|error| as_input_error(error, || self.column()))
+        let result = self.program().reduce(task, fetch, attempt, monitor);
+        result.map_err(|error| as_input_error(error, || self.column()))
     }
 
     fn sequential(&self, files: &[InputFile], output: &Path) -> Result<(), TaskError> {
-        let done = self.program().sequential(files, output);
-        done.map_err(|error| as_input_error(error, || self.column()))
+        let result = self.program().sequential(files, output);
+        result.map_err(|error| as_input_error(error, || self.column()))
     }
 
     fn sequential_maps(&self, files: &[InputFile], output: &Path) -> Result<(), TaskError> {

@@ -27,14 +27,14 @@ impl<'a> Row<'a> {
 
     /// Returns the cell at the given index, or an empty one if the row is shorter.
     #[inline]
-    pub(super) fn cell(&self, place: usize) -> &'a [u8] {
-        let Some(end) = self.ends.get(place) else { return b"" };
-        let start = place.checked_sub(1).and_then(|before| self.ends.get(before)).unwrap_or(&0);
+    pub(super) fn cell(&self, index: usize) -> &'a [u8] {
+        let Some(end) = self.ends.get(index) else { return b"" };
+        let start = index.checked_sub(1).and_then(|before| self.ends.get(before)).unwrap_or(&0);
         self.cells.get(*start..*end).unwrap_or_default()
     }
 
     pub(super) fn iter(self) -> impl Iterator<Item = &'a [u8]> {
-        (0..self.len()).map(move |place| self.cell(place))
+        (0..self.len()).map(move |index| self.cell(index))
     }
 }
 
@@ -59,12 +59,12 @@ impl RowReader {
         }
         let mut read = 0;
         loop {
-            let (result, taken, filled, count) = self.reader.read_record(
+            let (result, consumed, filled, count) = self.reader.read_record(
                 bytes.get(read..).unwrap_or_default(),
                 self.cells.get_mut(self.filled..).unwrap_or_default(),
                 self.ends.get_mut(self.count..).unwrap_or_default(),
             );
-            read += taken;
+            read += consumed;
             self.filled += filled;
             self.count += count;
             match result {

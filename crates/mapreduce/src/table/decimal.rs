@@ -35,22 +35,22 @@ impl Decimal {
     /// Rescales both numbers to a common scale. Returns `None` on overflow.
     fn aligned(self, other: Decimal) -> Option<(i128, i128, u8)> {
         let scale = self.scale.max(other.scale);
-        let at = |one: Decimal| match scale - one.scale {
-            0 => Some(one.digits),
-            more => one.digits.checked_mul(10_i128.pow(u32::from(more))),
+        let rescale = |a: Decimal| match scale - a.scale {
+            0 => Some(a.digits),
+            shift => a.digits.checked_mul(10_i128.pow(u32::from(shift))),
         };
-        Some((at(self)?, at(other)?, scale))
+        Some((rescale(self)?, rescale(other)?, scale))
     }
 
     /// Returns the exact sum, or `None` if it needs more than 38 digits.
     #[inline]
     pub(super) fn plus(self, other: Decimal) -> Option<Decimal> {
-        let (one, two, scale) = if self.scale == other.scale {
+        let (a, b, scale) = if self.scale == other.scale {
             (self.digits, other.digits, self.scale)
         } else {
             self.aligned(other)?
         };
-        Some(Decimal { digits: one.checked_add(two)?, scale })
+        Some(Decimal { digits: a.checked_add(b)?, scale })
     }
 
     /// Divides by `count` and formats the result, rounded half away from zero to twelve decimal
@@ -59,14 +59,14 @@ impl Decimal {
         let (count, digits) = (u128::from(count.max(1)), self.digits.unsigned_abs());
         let unit = 10_u128.pow(u32::from(self.scale));
         // `unit * count` may overflow, so divide by each separately.
-        let (whole, fraction) = (digits / unit, digits % unit);
-        let mut text = (whole / count).to_string().into_bytes();
+        let (integer, fraction) = (digits / unit, digits % unit);
+        let mut text = (integer / count).to_string().into_bytes();
         // The remainder is `(rest + fraction / unit) / count`.
-        let mut rest = whole % count;
+        let mut rest = integer % count;
         let mut fraction = fraction;
         for _ in 0..=AVERAGE_DIGITS {
-            let (next, below) = ten_times(fraction, unit);
-            fraction = below;
+            let (next, remainder) = ten_times(fraction, unit);
+            fraction = remainder;
             rest = rest * 10 + next;
             text.push(b'0' + u8::try_from(rest / count).unwrap_or(9));
             rest %= count;
@@ -75,9 +75,9 @@ impl Decimal {
         if rounds_up {
             increment(&mut text);
         }
-        let (whole, fraction) = text.split_at(text.len() - AVERAGE_DIGITS);
+        let (integer, fraction) = text.split_at(text.len() - AVERAGE_DIGITS);
         let text = |digits: &[u8]| String::from_utf8_lossy(digits).into_owned();
-        signed(self.digits < 0, text(whole), text(fraction))
+        signed(self.digits < 0, text(integer), text(fraction))
     }
 }
 
@@ -85,7 +85,7 @@ impl Decimal {
 fn ten_times(fraction: u128, unit: u128) -> (u128, u128) {
     // The multiplication can overflow near 10^38.
     match fraction.checked_mul(10) {
-        Some(more) => (more / unit, more % unit),
+        Some(product) => (product / unit, product % unit),
         None => {
             let tenth = unit / 10;
             (fraction / tenth, fraction % tenth * 10)
@@ -106,12 +106,12 @@ fn increment(digits: &mut Vec<u8>) {
 }
 
 /// Formats a number without trailing zeros or a negative zero.
-fn signed(is_negative: bool, whole: String, fraction: String) -> String {
+fn signed(is_negative: bool, integer: String, fraction: String) -> String {
     let fraction = fraction.trim_end_matches('0');
-    let is_zero = fraction.is_empty() && whole.bytes().all(|digit| digit == b'0');
+    let is_zero = fraction.is_empty() && integer.bytes().all(|digit| digit == b'0');
     let sign = if is_negative && !is_zero { "-" } else { "" };
     let point = if fraction.is_empty() { "" } else { "." };
-    format!("{sign}{whole}{point}{fraction}")
+    format!("{sign}{integer}{point}{fraction}")
 }
 
 impl fmt::Display for Decimal {
@@ -130,7 +130,7 @@ impl fmt::Display for Decimal {
 impl Ord for Decimal {
     fn cmp(&self, other: &Decimal) -> Ordering {
         match self.aligned(*other) {
-            Some((one, two, _)) => one.cmp(&two),
+            Some((a, b, _)) => a.cmp(&b),
             // Only the number with the smaller scale can overflow when it is rescaled. It then has
             // the larger magnitude, so its sign decides.
             None if self.scale < other.scale => self.digits.cmp(&0),
@@ -158,15 +158,15 @@ pub(super) const DECIMAL_BYTES: usize = 17;
 
 impl Decimal {
     #[inline]
-    pub(super) fn store(self, to: &mut [u8; DECIMAL_BYTES]) {
-        let [scale, digits @ ..] = to;
+    pub(super) fn store(self, out: &mut [u8; DECIMAL_BYTES]) {
+        let [scale, digits @ ..] = out;
         *scale = self.scale;
         *digits = self.digits.to_le_bytes();
     }
 
     #[inline]
-    pub(super) fn load(from: &[u8; DECIMAL_BYTES]) -> Decimal {
-        let [scale, digits @ ..] = from;
+    pub(super) fn load(bytes: &[u8; DECIMAL_BYTES]) -> Decimal {
+        let [scale, digits @ ..] = bytes;
         Decimal { digits: i128::from_le_bytes(*digits), scale: (*scale).min(SCALE_MAX) }
     }
 }
@@ -178,14 +178,14 @@ mod tests {
     use super::*;
 
     fn of(digits: i128, scale: i64) -> Decimal {
-        Decimal::new(digits, scale).expect("it fits")
+        Decimal::new(digits, scale).expect("in range")
     }
 
     #[test]
-    fn sums_are_exact_and_written_as_short_as_they_can_be() {
+    fn sums_are_exact_and_minimally_formatted() {
         let tenth = of(1, 1);
         let sum = (0..3).try_fold(Decimal::default(), |sum, _| sum.plus(tenth));
-        assert_eq!(sum.expect("it fits").to_string(), "0.3");
+        assert_eq!(sum.expect("in range").to_string(), "0.3");
         for (digits, scale, text) in [
             (1500, 2, "15"),
             (-1505, 2, "-15.05"),
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_compared_by_value() {
+    fn compares_by_value() {
         assert_eq!(of(150, 2), of(15, 1));
         assert!(of(i128::MAX, 0) > of(1, 38));
         assert!(of(1, 38) < of(i128::MAX, 0));
@@ -230,7 +230,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn averages_are_those_of_long_division(
+        fn averages_match_long_division(
             digits in -1_000_000_000_i64..1_000_000_000, scale in 0_i64..6, count in 1_u64..1000,
         ) {
             let unit = 10_i128.pow(scale as u32) * i128::from(count);

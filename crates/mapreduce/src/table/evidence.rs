@@ -32,8 +32,8 @@ enum Kind {
 }
 
 impl From<ImpliedMark> for Kind {
-    fn from(tells: ImpliedMark) -> Kind {
-        match tells {
+    fn from(implied: ImpliedMark) -> Kind {
+        match implied {
             ImpliedMark::Point => Kind::Point,
             ImpliedMark::Comma => Kind::Comma,
             ImpliedMark::Either => Kind::Either,
@@ -48,20 +48,20 @@ impl Evidence {
 
     /// Returns whether there is already an example of this kind.
     #[inline]
-    pub(super) fn has(&self, tells: ImpliedMark) -> bool {
-        self.0.contains_key(&tells.into())
+    pub(super) fn has(&self, implied: ImpliedMark) -> bool {
+        self.0.contains_key(&implied.into())
     }
 
-    pub(super) fn add(&mut self, tells: ImpliedMark, seen: ExampleCell) {
-        self.0.insert(tells.into(), seen);
+    pub(super) fn add(&mut self, implied: ImpliedMark, example: ExampleCell) {
+        self.0.insert(implied.into(), example);
     }
 
     /// Merges the evidence from another part of the input.
     pub(super) fn merge(&mut self, other: Evidence) {
-        for (kind, seen) in other.0 {
-            let first = self.0.entry(kind).or_insert_with(|| seen.clone());
-            if seen < *first {
-                *first = seen;
+        for (kind, example) in other.0 {
+            let first = self.0.entry(kind).or_insert_with(|| example.clone());
+            if example < *first {
+                *first = example;
             }
         }
     }
@@ -70,8 +70,8 @@ impl Evidence {
         serde_json::to_vec(self).unwrap_or_default()
     }
 
-    pub(super) fn load(from: &[u8]) -> Option<Evidence> {
-        serde_json::from_slice(from).ok()
+    pub(super) fn load(bytes: &[u8]) -> Option<Evidence> {
+        serde_json::from_slice(bytes).ok()
     }
 
     /// Returns the column's decimal separator.
@@ -79,15 +79,15 @@ impl Evidence {
     /// # Errors
     /// Fails if two cells contradict each other, or if there are only ambiguous ones.
     pub(super) fn mark(&self) -> Result<Mark, String> {
-        let first = |kind| self.0.get(&kind).map(|seen: &ExampleCell| seen.text.as_str());
+        let first = |kind| self.0.get(&kind).map(|example: &ExampleCell| example.text.as_str());
         match (first(Kind::Point), first(Kind::Comma), first(Kind::Either)) {
             (Some(point), Some(comma), _) => Err(format!(
-                "{point} has a decimal point, and {comma} a decimal comma\nhint: write all of them the \
-                 same way, or ask for the files one by one"
+                "{point} has a decimal point, but {comma} has a decimal comma\nhint: use one \
+                 decimal separator, or query the files separately"
             )),
             (None, Some(_), _) => Ok(Mark::Comma),
             (None, None, Some(either)) => Err(format!(
-                "{either} may be a thousand or have a fraction, and no other cell tells\nhint: say \
+                "{either} has an ambiguous separator, and no other cell resolves it\nhint: pass \
                  `--decimal point` (1,234.5) or `--decimal comma` (1.234,5)"
             )),
             _ => Ok(Mark::Point),

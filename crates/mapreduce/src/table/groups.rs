@@ -29,15 +29,15 @@ pub(super) struct Groups {
 }
 
 impl Groups {
-    pub(super) fn new(question: Question, decimal: Option<Mark>, reduces: u32) -> Groups {
-        Groups { question, decimal, reduces, evidence: Evidence::default(), key: Vec::new() }
+    pub(super) fn new(query: Question, decimal: Option<Mark>, reduces: u32) -> Groups {
+        Groups { question: query, decimal, reduces, evidence: Evidence::default(), key: Vec::new() }
     }
 
     /// Emits the tally of `number` under the group key in `self.key`.
     fn emit<E: Emit>(
         &mut self,
         number: Option<&[u8]>,
-        place: &RowLocation<'_>,
+        location: &RowLocation<'_>,
         out: &mut E,
     ) -> Result<(), UserError> {
         let tally = match number {
@@ -46,18 +46,18 @@ impl Groups {
                 Cell::Nothing => Tally::nothing(),
                 // `count` accepts any non-null value.
                 _ if self.question.function == Function::Count => Tally::one(),
-                Cell::Number(number) => Tally::of(self.decided(number, cell, place)?),
-                Cell::Other(why) => return Err(self.no_number(cell, why, place)),
+                Cell::Number(number) => Tally::of(self.decided(number, cell, location)?),
+                Cell::Other(reason) => return Err(self.no_number(cell, reason, location)),
             },
         };
         out.emit(&self.key, &tally.store());
         Ok(())
     }
 
-    fn no_number(&self, cell: &[u8], why: &str, place: &RowLocation<'_>) -> UserError {
+    fn no_number(&self, cell: &[u8], reason: &str, location: &RowLocation<'_>) -> UserError {
         let column = self.question.of.as_deref().unwrap_or_default();
-        let why = if why.is_empty() { "is no number" } else { why };
-        place.error(&format!("`{}` in column `{column}` {why}", shown(cell)))
+        let reason = if reason.is_empty() { "is not a number" } else { reason };
+        location.error(&format!("`{}` in column `{column}` {reason}", shown(cell)))
     }
 
     /// Checks a number against the configured decimal separator or, if there is none, records the
@@ -67,22 +67,23 @@ impl Groups {
         &mut self,
         number: Number,
         cell: &[u8],
-        place: &RowLocation<'_>,
+        location: &RowLocation<'_>,
     ) -> Result<Number, UserError> {
-        let Some(tells) = number.tells else { return Ok(number) };
-        match (self.decimal, tells) {
+        let Some(implied) = number.tells else { return Ok(number) };
+        match (self.decimal, implied) {
             (Some(Mark::Point), ImpliedMark::Comma) => {
-                Err(self.no_number(cell, "has a decimal comma", place))
+                Err(self.no_number(cell, "has a decimal comma", location))
             }
             (Some(Mark::Comma), ImpliedMark::Point) => {
-                Err(self.no_number(cell, "has a decimal point", place))
+                Err(self.no_number(cell, "has a decimal point", location))
             }
             (Some(_), _) => Ok(number),
             (None, _) => {
-                if !self.evidence.has(tells) {
-                    let order = (place.file, place.start, place.line());
-                    let text = format!("`{}` in {}, {}", shown(cell), place.name, place.named());
-                    self.evidence.add(tells, ExampleCell { order, text });
+                if !self.evidence.has(implied) {
+                    let order = (location.file, location.start, location.line());
+                    let text =
+                        format!("`{}` in {}, {}", shown(cell), location.name, location.named());
+                    self.evidence.add(implied, ExampleCell { order, text });
                 }
                 Ok(number)
             }
@@ -113,7 +114,7 @@ impl MapRow for Groups {
         self.key.push(GROUP);
         let groups = self.question.by.len();
         for column in 0..groups {
-            add_cell(&mut self.key, row.cell(column)?).map_err(|why| row.error(why))?;
+            add_cell(&mut self.key, row.cell(column)?).map_err(|reason| row.error(reason))?;
         }
         let number = match &self.question.of {
             Some(_) => Some(row.cell(groups)?),
@@ -150,9 +151,9 @@ fn add_cell(key: &mut Vec<u8>, cell: &[u8]) -> Result<(), &'static str> {
 fn shown(cell: &[u8]) -> String {
     const SHOWN: usize = 40;
     let text = String::from_utf8_lossy(cell);
-    let mut shown: String = text.chars().take(SHOWN).flat_map(char::escape_debug).collect();
+    let mut preview: String = text.chars().take(SHOWN).flat_map(char::escape_debug).collect();
     if text.chars().count() > SHOWN {
-        shown.push_str("...");
+        preview.push_str("...");
     }
-    shown
+    preview
 }

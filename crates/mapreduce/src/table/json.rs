@@ -17,12 +17,12 @@ pub(super) struct JsonField<'a> {
 
 /// Returns a value as text: the content of a string, or the raw JSON of any other value. Returns
 /// `None` for `null`.
-pub(super) fn text<'a>(found: &JsonField<'a>) -> Option<Cow<'a, str>> {
-    let written = found.value?.get();
-    match written.as_bytes().first() {
-        Some(b'"') => serde_json::from_str::<Text<'a>>(written).ok().map(|text| text.0),
-        _ if written == "null" => None,
-        _ => Some(Cow::Borrowed(written)),
+pub(super) fn text<'a>(field: &JsonField<'a>) -> Option<Cow<'a, str>> {
+    let raw = field.value?.get();
+    match raw.as_bytes().first() {
+        Some(b'"') => serde_json::from_str::<Text<'a>>(raw).ok().map(|text| text.0),
+        _ if raw == "null" => None,
+        _ => Some(Cow::Borrowed(raw)),
     }
 }
 
@@ -42,18 +42,18 @@ struct ColumnVisitor<'c, 'f, 'a> {
 pub(super) fn read<'a>(
     line: &'a [u8],
     columns: &[String],
-    found: &mut [JsonField<'a>],
+    fields: &mut [JsonField<'a>],
 ) -> Result<(), serde_json::Error> {
     let mut deserializer = serde_json::Deserializer::from_slice(line);
-    ColumnVisitor { columns, found }.deserialize(&mut deserializer)?;
+    ColumnVisitor { columns, found: fields }.deserialize(&mut deserializer)?;
     deserializer.end()
 }
 
 impl<'a> DeserializeSeed<'a> for ColumnVisitor<'_, '_, 'a> {
     type Value = ();
 
-    fn deserialize<D: Deserializer<'a>>(self, from: D) -> Result<(), D::Error> {
-        from.deserialize_map(self)
+    fn deserialize<D: Deserializer<'a>>(self, deserializer: D) -> Result<(), D::Error> {
+        deserializer.deserialize_map(self)
     }
 }
 
@@ -67,7 +67,7 @@ impl<'a> Visitor<'a> for ColumnVisitor<'_, '_, 'a> {
     fn visit_map<A: MapAccess<'a>>(self, mut map: A) -> Result<(), A::Error> {
         while let Some(Text(key)) = map.next_key::<Text<'a>>()? {
             let mut value = None;
-            for (column, found) in self.columns.iter().zip(self.found.iter_mut()) {
+            for (column, field) in self.columns.iter().zip(self.found.iter_mut()) {
                 let is_exact = key == column.as_str();
                 if !is_exact && !is_same(&key, column) {
                     continue;
@@ -76,11 +76,11 @@ impl<'a> Visitor<'a> for ColumnVisitor<'_, '_, 'a> {
                     Some(value) => value,
                     None => *value.insert(map.next_value::<&'a RawValue>()?),
                 };
-                if found.value.is_some() && found.is_exact == is_exact {
-                    return Err(A::Error::custom(format!("the key `{key}` is there twice")));
+                if field.value.is_some() && field.is_exact == is_exact {
+                    return Err(A::Error::custom(format!("duplicate key `{key}`")));
                 }
-                if is_exact || !found.is_exact {
-                    *found = JsonField { value: Some(value), is_exact };
+                if is_exact || !field.is_exact {
+                    *field = JsonField { value: Some(value), is_exact };
                 }
             }
             if value.is_none() {

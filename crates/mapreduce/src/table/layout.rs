@@ -70,9 +70,9 @@ pub(super) fn of(
     columns: Option<&[String]>,
     hints: &Hints,
 ) -> Result<Layout, InputError> {
-    let failed = |why: String| unreadable(&file.name, io::Error::other(why));
+    let failed = |message: String| unreadable(&file.name, io::Error::other(message));
     if is_store(&file.name) {
-        return Err(failed("the keys of a store are no table".into()));
+        return Err(failed("a Kontiki store cannot be read as a table".into()));
     }
     let head = head(file).map_err(|source| unreadable(&file.name, source))?;
     find(&head, columns, hints).map_err(failed)
@@ -101,15 +101,15 @@ pub(super) fn find(
     columns: Option<&[String]>,
     hints: &Hints,
 ) -> Result<Layout, String> {
-    let mark = if head.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
-    let text = head.get(mark..).unwrap_or_default();
+    let bom_bytes = if head.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
+    let text = head.get(bom_bytes..).unwrap_or_default();
     let blank = text.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
     let first = text.get(blank..).unwrap_or_default();
     if first.is_empty() {
-        return Err("it is empty: there is not even a header".into());
+        return Err("the file is empty".into());
     }
     if hints.format == Some(Format::Jsonl) || hints.format.is_none() && is_json(first) {
-        return json(first, columns.unwrap_or_default(), mark as u64);
+        return json(first, columns.unwrap_or_default(), bom_bytes as u64);
     }
     let (separators, skipped) = match announced(first) {
         Some((separator, length)) => (vec![separator], blank + length),
@@ -117,13 +117,14 @@ pub(super) fn find(
         None => (SEPARATORS.to_vec(), 0),
     };
     let text = text.get(skipped..).unwrap_or_default();
-    let begin = (mark + skipped) as u64;
-    let tables = separators.iter().map(|separator| Rows::of(text, *separator, hints));
-    let tables: Vec<Rows> = tables.collect();
-    let found =
-        tables.iter().filter_map(|rows| rows.by_names(columns, hints, begin).ok().flatten());
+    let data_start = (bom_bytes + skipped) as u64;
+    let candidates = separators.iter().map(|separator| Rows::of(text, *separator, hints));
+    let candidates: Vec<Rows> = candidates.collect();
+    let layouts = candidates
+        .iter()
+        .filter_map(|rows| rows.by_names(columns, hints, data_start).ok().flatten());
     // Prefer the separator that yields the most cells, and the first one on a tie.
-    let best = found.rev().max_by_key(|layout| match &layout.shape {
+    let best = layouts.rev().max_by_key(|layout| match &layout.shape {
         Shape::Cells(cells) => cells.width,
         Shape::Json => 0,
     });
@@ -133,16 +134,17 @@ pub(super) fn find(
     if std::str::from_utf8(head).is_err() {
         return Err(NOT_UTF8.into());
     }
-    let likely = tables.iter().rev().max_by_key(|rows| rows.likelihood());
-    likely.map_or(Err("it has no rows".into()), |rows| rows.layout(columns, hints, begin))
+    let likely = candidates.iter().rev().max_by_key(|rows| rows.likelihood());
+    likely
+        .map_or(Err("the table has no rows".into()), |rows| rows.layout(columns, hints, data_start))
 }
 
 /// Parses Excel's `sep=;` line, and returns the separator and the line's length.
 fn announced(text: &[u8]) -> Option<(u8, usize)> {
     let line = text.split(|byte| matches!(byte, b'\n' | b'\r')).next()?;
     let line_ends = text.get(line.len()..)?.iter().take_while(|byte| matches!(byte, b'\n' | b'\r'));
-    let said = line.strip_prefix(b"\"").unwrap_or(line);
-    match said.to_ascii_lowercase().strip_prefix(b"sep=")? {
+    let directive = line.strip_prefix(b"\"").unwrap_or(line);
+    match directive.to_ascii_lowercase().strip_prefix(b"sep=")? {
         [separator, ..] => Some((*separator, line.len() + line_ends.count())),
         [] => None,
     }
@@ -150,22 +152,22 @@ fn announced(text: &[u8]) -> Option<(u8, usize)> {
 
 /// Returns whether one of the first lines looks like JSON. A few unrelated lines may precede it.
 fn is_json(first: &[u8]) -> bool {
-    let begins = |line: &[u8]| {
-        let mut shown = line.iter().filter(|byte| !byte.is_ascii_whitespace());
-        match shown.next() {
-            Some(b'{') => matches!(shown.next(), Some(b'"' | b'}') | None),
-            Some(b'[') => matches!(shown.next(), Some(b'{') | None),
+    let starts_like_json = |line: &[u8]| {
+        let mut visible = line.iter().filter(|byte| !byte.is_ascii_whitespace());
+        match visible.next() {
+            Some(b'{') => matches!(visible.next(), Some(b'"' | b'}') | None),
+            Some(b'[') => matches!(visible.next(), Some(b'{') | None),
             _ => false,
         }
     };
-    first.split(|byte| matches!(byte, b'\n' | b'\r')).take(3).any(begins)
+    first.split(|byte| matches!(byte, b'\n' | b'\r')).take(3).any(starts_like_json)
 }
 
 /// Checks that each column occurs in at least one of the first objects.
-fn json(text: &[u8], columns: &[String], begin: u64) -> Result<Layout, String> {
+fn json(text: &[u8], columns: &[String], data_start: u64) -> Result<Layout, String> {
     if text.starts_with(b"[") {
-        return Err("it is one JSON array, and no object in each line\nhint: \
-                    `jq -c '.[]'` makes lines of it"
+        return Err("expected one JSON object per line, found a JSON array\nhint: \
+                    `jq -c '.[]'` converts it"
             .into());
     }
     let objects = text.split(|byte| *byte == b'\n').take(1000).filter_map(|line| {
@@ -184,13 +186,13 @@ fn json(text: &[u8], columns: &[String], begin: u64) -> Result<Layout, String> {
             return Err(no_column(column, keys.iter().map(String::as_str)));
         }
     }
-    Ok(Layout { shape: Shape::Json, begin })
+    Ok(Layout { shape: Shape::Json, begin: data_start })
 }
 
 /// Compares column names, ignoring case, surrounding whitespace and Unicode normalization.
-pub(super) fn is_same(one: &str, two: &str) -> bool {
-    let (one, two) = (one.trim(), two.trim());
-    one.eq_ignore_ascii_case(two) || composed(one).to_lowercase() == composed(two).to_lowercase()
+pub(super) fn is_same(a: &str, b: &str) -> bool {
+    let (a, b) = (a.trim(), b.trim());
+    a.eq_ignore_ascii_case(b) || composed(a).to_lowercase() == composed(b).to_lowercase()
 }
 
 fn no_column<'a>(column: &str, names: impl Iterator<Item = &'a str>) -> String {
@@ -198,7 +200,7 @@ fn no_column<'a>(column: &str, names: impl Iterator<Item = &'a str>) -> String {
     let names: Vec<&str> = names.take(SHOWN + 1).collect();
     let more = if names.len() > SHOWN { ", ..." } else { "" };
     let names: Vec<String> = names.iter().take(SHOWN).map(|name| format!("`{name}`")).collect();
-    format!("it has no column `{column}`\nhint: its columns are {}{more}", names.join(", "))
+    format!("the table has no column `{column}`\nhint: its columns are {}{more}", names.join(", "))
 }
 
 /// The first rows of a text, parsed with a candidate separator.
@@ -212,25 +214,25 @@ impl Rows {
     fn of(text: &[u8], separator: u8, hints: &Hints) -> Rows {
         let mut reader = RowReader::new(separator, !hints.has_no_quotes);
         let mut rows = Vec::new();
-        let mut at = 0;
+        let mut offset = 0;
         while rows.len() < ROWS {
             // Empty input flushes a last row that has no newline.
-            let rest = text.get(at..).unwrap_or_default();
+            let rest = text.get(offset..).unwrap_or_default();
             let (read, row) = reader.read(rest);
-            at += read;
+            offset += read;
             let Some(row) = row else {
                 if rest.is_empty() {
                     break;
                 }
                 continue;
             };
-            let newline = text.get(..at).is_some_and(|text| text.ends_with(b"\r"))
-                && text.get(at) == Some(&b'\n');
-            at += usize::from(newline);
+            let newline = text.get(..offset).is_some_and(|text| text.ends_with(b"\r"))
+                && text.get(offset) == Some(&b'\n');
+            offset += usize::from(newline);
             let cells = row
                 .iter()
                 .map(|cell| composed(&String::from_utf8_lossy(trimmed(cell))).into_owned());
-            rows.push((cells.collect(), at as u64));
+            rows.push((cells.collect(), offset as u64));
         }
         Rows { separator, rows }
     }
@@ -243,9 +245,10 @@ impl Rows {
     /// Scores the separator. Returns the number of rows with the most common width above 1, and
     /// that width.
     fn likelihood(&self) -> (usize, usize) {
-        let rows_of = |width: usize| self.rows.iter().filter(|(row, _)| row.len() == width).count();
+        let rows_with_width =
+            |width: usize| self.rows.iter().filter(|(row, _)| row.len() == width).count();
         let widths = self.rows.iter().map(|(row, _)| row.len()).filter(|width| *width > 1);
-        widths.map(|width| (rows_of(width), width)).max().unwrap_or_default()
+        widths.map(|width| (rows_with_width(width), width)).max().unwrap_or_default()
     }
 
     /// Finds the header row that contains all named columns. Titles and column groups may precede
@@ -257,44 +260,45 @@ impl Rows {
         &self,
         columns: Option<&[String]>,
         hints: &Hints,
-        begin: u64,
+        data_start: u64,
     ) -> Result<Option<Layout>, String> {
         let columns = columns.unwrap_or_default();
         // Numbers cannot identify the header: they may be column positions, and also occur in data
         // rows.
         let has_name = columns.iter().any(|column| column.trim().parse::<u64>().is_err());
-        let mut why = None;
+        let mut ambiguity = None;
         for header in self.rows.iter().filter(|_| has_name && !hints.has_no_header) {
             match columns.iter().map(|column| named(column, &header.0)).collect() {
-                Ok(places) => return Ok(Some(self.below(header, places, begin))),
-                Err(NameError::Ambiguous(said)) => why = why.or(Some(said)),
+                Ok(indexes) => return Ok(Some(self.below(header, indexes, data_start))),
+                Err(NameError::Ambiguous(message)) => ambiguity = ambiguity.or(Some(message)),
                 Err(NameError::Absent) => {}
             }
         }
-        why.map_or(Ok(None), Err)
+        ambiguity.map_or(Ok(None), Err)
     }
 
     fn layout(
         &self,
         columns: Option<&[String]>,
         hints: &Hints,
-        begin: u64,
+        data_start: u64,
     ) -> Result<Layout, String> {
         let named_columns = columns.unwrap_or_default();
-        let first = self.rows.first().ok_or("it has no rows")?;
+        let first = self.rows.first().ok_or("the table has no rows")?;
         if hints.has_no_header {
             let width = first.0.len();
-            let places = match columns {
+            let indexes = match columns {
                 Some(columns) => columns
                     .iter()
                     .map(|column| numbered(column, width))
                     .collect::<Result<_, _>>()?,
                 None => (0..width).collect(),
             };
-            let cells = Cells { separator: self.separator, width, places, names: Vec::new() };
-            return Ok(Layout { shape: Shape::Cells(cells), begin });
+            let cells =
+                Cells { separator: self.separator, width, places: indexes, names: Vec::new() };
+            return Ok(Layout { shape: Shape::Cells(cells), begin: data_start });
         }
-        if let Some(layout) = self.by_names(columns, hints, begin)? {
+        if let Some(layout) = self.by_names(columns, hints, data_start)? {
             return Ok(layout);
         }
         // Some columns are given by position, so take the first mostly filled row as the header.
@@ -302,11 +306,11 @@ impl Rows {
         let is_header = |row: &[String]| 2 * filled(row) > self.width();
         let header = self.rows.iter().find(|(row, _)| is_header(row)).unwrap_or(first);
         let row = header.0.as_slice();
-        let mut places = Vec::new();
+        let mut indexes = Vec::new();
         for column in named_columns {
-            places.push(match named(column, row) {
-                Ok(place) => place,
-                Err(NameError::Ambiguous(said)) => return Err(said),
+            indexes.push(match named(column, row) {
+                Ok(index) => index,
+                Err(NameError::Ambiguous(message)) => return Err(message),
                 Err(NameError::Absent) => numbered(column, row.len())
                     .map_err(|_| no_column(column, row.iter().map(String::as_str)))?,
             });
@@ -315,32 +319,37 @@ impl Rows {
             row.iter().find(|cell| matches!(read(cell.as_bytes()), Cell::Number(_)))
         {
             return Err(format!(
-                "its first row has the number `{number}`, so that it may be no header\nhint: say \
-                 --no-header, or name columns as the header does"
+                "the first row contains the number `{number}` and may not be a header\nhint: pass \
+                 --no-header, or select columns by their header names"
             ));
         }
         if columns.is_none() {
-            places = (0..width(row)).collect();
+            indexes = (0..width(row)).collect();
             for name in row.iter().filter(|name| !name.is_empty()) {
-                if let Err(NameError::Ambiguous(said)) = named(name, row) {
-                    return Err(said);
+                if let Err(NameError::Ambiguous(message)) = named(name, row) {
+                    return Err(message);
                 }
             }
         }
-        Ok(self.below(header, places, begin))
+        Ok(self.below(header, indexes, data_start))
     }
 
     /// Returns the layout of a table with the given header row.
-    fn below(&self, (row, after): &(Vec<String>, u64), places: Vec<usize>, begin: u64) -> Layout {
-        let names = places.iter().filter_map(|place| row.get(*place).cloned()).collect();
-        let cells = Cells { separator: self.separator, width: width(row), places, names };
-        Layout { shape: Shape::Cells(cells), begin: begin + after }
+    fn below(
+        &self,
+        (row, after): &(Vec<String>, u64),
+        indexes: Vec<usize>,
+        data_start: u64,
+    ) -> Layout {
+        let names = indexes.iter().filter_map(|index| row.get(*index).cloned()).collect();
+        let cells = Cells { separator: self.separator, width: width(row), places: indexes, names };
+        Layout { shape: Shape::Cells(cells), begin: data_start + after }
     }
 }
 
 /// Returns the header's width, ignoring trailing empty cells.
 fn width(header: &[String]) -> usize {
-    header.iter().rposition(|cell| !cell.is_empty()).map_or(0, |at| at + 1)
+    header.iter().rposition(|cell| !cell.is_empty()).map_or(0, |offset| offset + 1)
 }
 
 enum NameError {
@@ -350,17 +359,17 @@ enum NameError {
 
 /// Finds a column by name, preferring an exact match to a case-insensitive one.
 fn named(column: &str, header: &[String]) -> Result<usize, NameError> {
-    let places = |is_it: &dyn Fn(&str) -> bool| -> Vec<usize> {
-        let cells = header.iter().enumerate().filter(|(_, cell)| is_it(cell));
-        cells.map(|(place, _)| place).collect()
+    let indexes = |predicate: &dyn Fn(&str) -> bool| -> Vec<usize> {
+        let cells = header.iter().enumerate().filter(|(_, cell)| predicate(cell));
+        cells.map(|(index, _)| index).collect()
     };
-    let exact = places(&|cell| cell == composed(column.trim()));
-    let found = if exact.is_empty() { places(&|cell| is_same(cell, column)) } else { exact };
-    match found.as_slice() {
+    let exact = indexes(&|cell| cell == composed(column.trim()));
+    let matching = if exact.is_empty() { indexes(&|cell| is_same(cell, column)) } else { exact };
+    match matching.as_slice() {
         [] => Err(NameError::Absent),
-        [place] => Ok(*place),
+        [index] => Ok(*index),
         [first, second, ..] => Err(NameError::Ambiguous(format!(
-            "columns {} and {} are both called `{column}`\nhint: name the column by its number",
+            "columns {} and {} are both named `{column}`\nhint: select the column by its number",
             first + 1,
             second + 1
         ))),
@@ -371,9 +380,9 @@ fn named(column: &str, header: &[String]) -> Result<usize, NameError> {
 fn numbered(column: &str, width: usize) -> Result<usize, String> {
     match column.trim().parse::<usize>() {
         Ok(number) if number > 0 && number <= width => Ok(number - 1),
-        Ok(number) => Err(format!("it has no column {number}, but {width}")),
+        Ok(number) => Err(format!("the table has no column {number}, only {width}")),
         Err(_) => Err(format!(
-            "without a header, columns are named by their numbers, and `{column}` is none"
+            "without a header, columns are selected by number, and `{column}` is not a number"
         )),
     }
 }

@@ -43,20 +43,20 @@ impl RowLines {
         task: u32,
         record_bytes_max: usize,
     ) -> Result<PartLines<'a>, TaskError> {
-        let whole = Part { start: 0, end: part.file_bytes, ..part.clone() };
-        let mut from_start = BatchReader::open_of(files, &whole, task, record_bytes_max)?;
-        let head = from_start.next_batch()?.map(|batch| batch.bytes).unwrap_or_default();
+        let whole_file = Part { start: 0, end: part.file_bytes, ..part.clone() };
+        let mut head_reader = BatchReader::open_of(files, &whole_file, task, record_bytes_max)?;
+        let head = head_reader.next_batch()?.map(|batch| batch.bytes).unwrap_or_default();
         let layout = find(head, self.columns.as_deref(), &self.hints)
-            .map_err(|why| unreadable(part, UserError(why)))?;
+            .map_err(|message| unreadable(part, UserError(message)))?;
         let columns = self.columns.as_deref().unwrap_or_default();
-        let reading =
+        let parser =
             PartParser::new(part.file, &part.name, part.start, &layout, columns, &self.hints);
         Ok(PartLines {
             reader: BatchReader::open_of(files, part, task, record_bytes_max)?,
             part,
             task,
             layout,
-            reading: Some(reading),
+            reading: Some(parser),
             is_json: self.columns.is_none(),
             lines: Vec::new(),
             offset: 0,
@@ -92,18 +92,18 @@ impl PartLines<'_> {
         self.lines.clear();
         let first_lines = FirstLines::default();
         while self.lines.is_empty() {
-            let Some(mut reading) = self.reading.take() else { return Ok(None) };
+            let Some(mut parser) = self.reading.take() else { return Ok(None) };
             let (lines, layout, is_json) = (&mut self.lines, &self.layout, self.is_json);
-            let take = |row: TableRow<'_>| write(&row, layout, is_json, lines);
-            let done = match self.reader.next_batch()? {
+            let on_row = |row: TableRow<'_>| write(&row, layout, is_json, lines);
+            let result = match self.reader.next_batch()? {
                 Some(batch) => {
-                    let done = reading.feed(batch.bytes, layout, &first_lines, take);
-                    self.reading = Some(reading);
-                    done
+                    let result = parser.feed(batch.bytes, layout, &first_lines, on_row);
+                    self.reading = Some(parser);
+                    result
                 }
-                None => reading.end(layout, &first_lines, take),
+                None => parser.end(layout, &first_lines, on_row),
             };
-            done.map_err(|error| unreadable(self.part, error))?;
+            result.map_err(|error| unreadable(self.part, error))?;
         }
         let source = Source { name: &self.part.name, number: self.part.file, task: self.task };
         Ok(Some(Batch { bytes: &self.lines, source, offset: self.offset }))
@@ -115,11 +115,11 @@ fn write(
     row: &TableRow<'_>,
     layout: &Layout,
     is_json: bool,
-    to: &mut Vec<u8>,
+    out: &mut Vec<u8>,
 ) -> Result<(), UserError> {
     if let (Values::Object { line, .. }, true) = (&row.values, is_json) {
-        to.extend_from_slice(line);
-        to.push(b'\n');
+        out.extend_from_slice(line);
+        out.push(b'\n');
         return Ok(());
     }
     let (count, names) = match (&layout.shape, &row.values) {
@@ -132,27 +132,27 @@ fn write(
             std::str::from_utf8(row.cell(column)?).map_err(|_| row.error(super::NOT_UTF8))?;
         let text = composed(text);
         if is_json {
-            to.push(if column == 0 { b'{' } else { b',' });
+            out.push(if column == 0 { b'{' } else { b',' });
             let name = names.get(column).filter(|name| !name.is_empty());
             let name = name.map_or_else(|| (column + 1).to_string(), String::clone);
-            to.extend_from_slice(serde_json::Value::from(name).to_string().as_bytes());
-            to.push(b':');
-            to.extend_from_slice(serde_json::Value::from(&*text).to_string().as_bytes());
+            out.extend_from_slice(serde_json::Value::from(name).to_string().as_bytes());
+            out.push(b':');
+            out.extend_from_slice(serde_json::Value::from(&*text).to_string().as_bytes());
             continue;
         }
         if column > 0 {
-            to.push(b'\t');
+            out.push(b'\t');
         }
         for byte in text.bytes() {
             match byte {
-                b'\\' => to.extend_from_slice(b"\\\\"),
-                b'\t' => to.extend_from_slice(b"\\t"),
-                b'\n' => to.extend_from_slice(b"\\n"),
-                b'\r' => to.extend_from_slice(b"\\r"),
-                byte => to.push(byte),
+                b'\\' => out.extend_from_slice(b"\\\\"),
+                b'\t' => out.extend_from_slice(b"\\t"),
+                b'\n' => out.extend_from_slice(b"\\n"),
+                b'\r' => out.extend_from_slice(b"\\r"),
+                byte => out.push(byte),
             }
         }
     }
-    to.extend_from_slice(if is_json { b"}\n" } else { b"\n" });
+    out.extend_from_slice(if is_json { b"}\n" } else { b"\n" });
     Ok(())
 }

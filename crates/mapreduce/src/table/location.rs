@@ -36,12 +36,12 @@ impl RowLocation<'_> {
     pub(super) fn named(&self) -> String {
         match self.lines.line(self.file, self.start) {
             Some(first) => format!("line {}", first + self.line()),
-            None => format!("line {} behind byte {}", self.line() + 1, self.start),
+            None => format!("line {} after byte {}", self.line() + 1, self.start),
         }
     }
 
     /// Returns an error prefixed with the row's location.
-    pub(super) fn error(&self, why: &str) -> UserError {
-        UserError(format!("{}: {why}", self.named()))
+    pub(super) fn error(&self, message: &str) -> UserError {
+        UserError(format!("{}: {message}", self.named()))
     }
 }

@@ -33,9 +33,9 @@ pub struct Rows<M> {
 }
 
 impl<M: MapRow> Rows<M> {
-    /// Wraps the row mapper `of` for the given tables.
-    pub fn new(tables: Arc<Tables>, of: M) -> Rows<M> {
-        Rows { tables, reading: None, of }
+    /// Wraps the row mapper `inner` for the given tables.
+    pub fn new(tables: Arc<Tables>, inner: M) -> Rows<M> {
+        Rows { tables, reading: None, of: inner }
     }
 
     /// Starts a new part unless `offset` continues the current one.
@@ -58,9 +58,9 @@ impl<M: MapRow> Rows<M> {
     }
 
     fn leave<E: Emit>(&mut self, out: &mut E) -> Result<(), UserError> {
-        let Some(reading) = self.reading.take() else { return Ok(()) };
-        let Some(layout) = self.tables.layout(reading.file()) else { return Ok(()) };
-        reading.end(layout, &self.tables.lines, |row| self.of.map(&row, out))
+        let Some(parser) = self.reading.take() else { return Ok(()) };
+        let Some(layout) = self.tables.layout(parser.file()) else { return Ok(()) };
+        parser.end(layout, &self.tables.lines, |row| self.of.map(&row, out))
     }
 
     fn feed<E: Emit>(
@@ -72,8 +72,8 @@ impl<M: MapRow> Rows<M> {
     ) -> Result<(), UserError> {
         self.enter(source, offset, out)?;
         match (&mut self.reading, self.tables.layout(source.number)) {
-            (Some(reading), Some(layout)) => {
-                reading.feed(bytes, layout, &self.tables.lines, |row| self.of.map(&row, out))
+            (Some(parser), Some(layout)) => {
+                parser.feed(bytes, layout, &self.tables.lines, |row| self.of.map(&row, out))
             }
             _ => Ok(()),
         }

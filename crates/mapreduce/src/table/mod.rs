@@ -120,7 +120,7 @@ fn unreadable(name: &[u8], source: io::Error) -> InputError {
 
 /// The error message for text in another encoding.
 const NOT_UTF8: &str =
-    "it is not UTF-8\nhint: say `--encoding latin1` if it comes from Windows or an old program";
+    "the text is not UTF-8\nhint: pass `--encoding latin1` for Windows-1252 or Latin-1 input";
 
 /// Trims whitespace from a cell.
 fn trimmed(cell: &[u8]) -> &[u8] {
@@ -130,7 +130,7 @@ fn trimmed(cell: &[u8]) -> &[u8] {
     }
     match std::str::from_utf8(cell) {
         // Fixed-width fields may be padded with NUL bytes.
-        Ok(text) => text.trim_matches(|one: char| one.is_whitespace() || one == '\0').as_bytes(),
+        Ok(text) => text.trim_matches(|c: char| c.is_whitespace() || c == '\0').as_bytes(),
         Err(_) => cell.trim_ascii(),
     }
 }

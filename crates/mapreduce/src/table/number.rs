@@ -62,22 +62,22 @@ fn plain(cell: &[u8]) -> Option<Number> {
         return None;
     }
     let (mut sum, mut point) = (0_i64, None);
-    for (place, byte) in digits.iter().enumerate() {
+    for (index, byte) in digits.iter().enumerate() {
         match byte {
             b'0'..=b'9' => sum = sum * 10 + i64::from(byte - b'0'),
-            b'.' if point.is_none() => point = Some(place),
+            b'.' if point.is_none() => point = Some(index),
             _ => return None,
         }
     }
     let scale = match point {
         None => 0,
-        Some(place) => {
-            let behind = digits.len() - place - 1;
-            let may_be_thousand = behind == 3 && place <= 3 && !digits.starts_with(b"0");
-            if behind == 0 || may_be_thousand {
+        Some(index) => {
+            let decimals = digits.len() - index - 1;
+            let is_ambiguous = decimals == 3 && index <= 3 && !digits.starts_with(b"0");
+            if decimals == 0 || is_ambiguous {
                 return None;
             }
-            behind as i64
+            decimals as i64
         }
     };
     let value = Decimal::new(i128::from(if is_negative { -sum } else { sum }), scale)?;
@@ -94,9 +94,9 @@ fn written(cell: &[u8]) -> Cell {
         Some(text) => (true, text),
         None => (false, text.strip_prefix('+').unwrap_or(text)),
     };
-    let by = |mark| value(text, mark).and_then(|value| value.signed(is_negative));
-    let number = |point, comma, tells| Cell::Number(Number { point, comma, tells });
-    match (by('.'), by(',')) {
+    let parse_with = |mark| value(text, mark).and_then(|value| value.signed(is_negative));
+    let number = |point, comma, implied| Cell::Number(Number { point, comma, tells: implied });
+    match (parse_with('.'), parse_with(',')) {
         (Some(point), Some(comma)) if point == comma => number(point, comma, None),
         (Some(point), Some(comma)) => number(point, comma, Some(ImpliedMark::Either)),
         (Some(point), None) => number(point, point, Some(ImpliedMark::Point)),
@@ -123,13 +123,13 @@ fn value(text: &str, mark: char) -> Option<Digits> {
         Some((text, exponent)) => (text, Some(exponent.parse::<i32>().ok()?)),
         None => (text, None),
     };
-    let (whole, fraction) = text.split_once(mark).unwrap_or((text, ""));
+    let (integer, fraction) = text.split_once(mark).unwrap_or((text, ""));
     let mut digits = String::with_capacity(text.len());
-    match whole.chars().find(|character| !character.is_ascii_digit()) {
-        None => digits.push_str(whole),
+    match integer.chars().find(|character| !character.is_ascii_digit()) {
+        None => digits.push_str(integer),
         Some(separator) if is_separator(separator, mark) && exponent.is_none() => {
-            for (place, group) in whole.split(separator).enumerate() {
-                let fits = match place {
+            for (index, group) in integer.split(separator).enumerate() {
+                let fits = match index {
                     // A leading zero rules out a thousands separator, as in `0.123`.
                     0 => (1..=3).contains(&group.len()) && !group.starts_with('0'),
                     _ => group.len() == 3,
@@ -147,11 +147,12 @@ fn value(text: &str, mark: char) -> Option<Digits> {
         return None;
     }
     // Drop trailing zeros, so that they do not count toward the digit limit.
-    let kept = if fraction.is_empty() { digits.as_str() } else { digits.trim_end_matches('0') };
-    let dropped = digits.len() - kept.len();
+    let significant =
+        if fraction.is_empty() { digits.as_str() } else { digits.trim_end_matches('0') };
+    let dropped = digits.len() - significant.len();
     let scale = fraction.len() as i64 - dropped as i64 - i64::from(exponent.unwrap_or(0));
-    let kept = if kept.is_empty() { "0" } else { kept };
-    Some(Digits { digits: kept.parse().ok()?, scale })
+    let significant = if significant.is_empty() { "0" } else { significant };
+    Some(Digits { digits: significant.parse().ok()?, scale })
 }
 
 /// Returns whether `character` is a thousands separator when `mark` is the decimal separator.
@@ -163,7 +164,7 @@ fn is_separator(character: char, mark: char) -> bool {
 
 /// Explains why `text` is not a number, or returns an empty string if there is no useful hint.
 fn why(text: &str) -> &'static str {
-    let has = |characters: &str| text.chars().any(|one| characters.contains(one));
+    let has = |characters: &str| text.chars().any(|c| characters.contains(c));
     let digits = text.bytes().filter(u8::is_ascii_digit).count();
     if digits > usize::from(SCALE_MAX) {
         "has more than 38 digits"
@@ -180,20 +181,20 @@ fn why(text: &str) -> &'static str {
 mod tests {
     use super::*;
 
-    fn check(text: &str, point: &str, comma: &str, tells: Option<ImpliedMark>) {
+    fn check(text: &str, point: &str, comma: &str, implied: Option<ImpliedMark>) {
         match read(text.as_bytes()) {
             Cell::Number(number) => {
                 let values = (number.point.to_string(), number.comma.to_string(), number.tells);
-                assert_eq!(values, (point.to_owned(), comma.to_owned(), tells), "{text}");
+                assert_eq!(values, (point.to_owned(), comma.to_owned(), implied), "{text}");
             }
             other => panic!("{text}: {other:?}"),
         }
     }
 
     #[test]
-    fn numbers_are_read_as_people_write_them() {
+    fn parses_localized_numbers() {
         let (point, comma) = (Some(ImpliedMark::Point), Some(ImpliedMark::Comma));
-        for (text, value, tells) in [
+        for (text, value, implied) in [
             ("0", "0", None),
             ("-12", "-12", None),
             ("+7", "7", None),
@@ -217,18 +218,18 @@ mod tests {
             ("123456789012345678901234567890.12", "123456789012345678901234567890.12", point),
             ("1.50000000000000000000000000000000000000000000", "1.5", point),
         ] {
-            check(text, value, value, tells);
+            check(text, value, value, implied);
         }
         check("1.234", "1.234", "1234", Some(ImpliedMark::Either));
         check("-1,234", "-1234", "-1.234", Some(ImpliedMark::Either));
     }
 
     #[test]
-    fn what_is_no_number_is_nothing_or_refused() {
+    fn classifies_nulls_and_non_numbers() {
         for text in ["", "NULL", "n/a", "-", "#N/A"] {
             assert_eq!(read(text.as_bytes()), Cell::Nothing, "{text}");
         }
-        for (text, why) in [
+        for (text, reason) in [
             ("$5", "has a currency sign"),
             ("5%", "has a percent sign"),
             ("NaN", ""),
@@ -244,7 +245,7 @@ mod tests {
             ("0x10", ""),
             ("1e99", ""),
         ] {
-            assert_eq!(read(text.as_bytes()), Cell::Other(why), "{text}");
+            assert_eq!(read(text.as_bytes()), Cell::Other(reason), "{text}");
         }
     }
 }

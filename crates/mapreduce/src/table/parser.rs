@@ -40,9 +40,9 @@ impl PartParser {
         columns: &[String],
         hints: &Hints,
     ) -> PartParser {
-        let checks = Checks::of(hints);
+        let validator = Checks::of(hints);
         let (separator, has_quotes) = match &layout.shape {
-            Shape::Cells(cells) => (cells.separator, !checks.has_no_quotes),
+            Shape::Cells(cells) => (cells.separator, !validator.has_no_quotes),
             Shape::Json => (b',', false),
         };
         PartParser {
@@ -54,7 +54,7 @@ impl PartParser {
             begun: None,
             reader: RowReader::new(separator, has_quotes),
             quotes: has_quotes.then(|| Quotes::new(Some(separator))),
-            checks,
+            checks: validator,
             columns: columns.to_vec(),
         }
     }
@@ -69,65 +69,65 @@ impl PartParser {
         (self.file, self.next) == (file, offset)
     }
 
-    /// Parses more bytes, and passes each completed row to `take`.
+    /// Parses more bytes, and passes each completed row to `on_row`.
     pub(super) fn feed(
         &mut self,
         bytes: &[u8],
         layout: &Layout,
         lines: &FirstLines,
-        mut take: impl FnMut(TableRow<'_>) -> Result<(), UserError>,
+        mut on_row: impl FnMut(TableRow<'_>) -> Result<(), UserError>,
     ) -> Result<(), UserError> {
-        let above = layout.begin.saturating_sub(self.next);
-        let above = usize::try_from(above).unwrap_or(usize::MAX).min(bytes.len());
+        let preamble = layout.begin.saturating_sub(self.next);
+        let preamble = usize::try_from(preamble).unwrap_or(usize::MAX).min(bytes.len());
         self.next += bytes.len() as u64;
-        let (above, bytes) = bytes.split_at_checked(above).unwrap_or_default();
-        self.lines += newlines(above);
+        let (preamble, bytes) = bytes.split_at_checked(preamble).unwrap_or_default();
+        self.lines += newlines(preamble);
         let first = self.lines;
         self.lines += newlines(bytes);
         let Shape::Cells(cells) = &layout.shape else {
             for (line, text) in (first..).zip(bytes.split(|byte| *byte == b'\n')) {
-                let place = self.place(lines, line, b"", 0);
-                object(text, &self.columns, &place, &mut take)?;
+                let location = self.place(lines, line, b"", 0);
+                object(text, &self.columns, &location, &mut on_row)?;
             }
             return Ok(());
         };
         self.check_quotes(lines, first, bytes)?;
-        let mut at = 0;
-        while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
+        let mut offset = 0;
+        while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
             let (read, row) = self.reader.read(rest);
-            let place = RowLocation {
+            let location = RowLocation {
                 lines,
                 file: self.file,
                 name: &self.name,
                 start: self.start,
                 line: self.begun.unwrap_or(first),
                 text: if self.begun.is_some() { b"" } else { bytes },
-                at,
+                at: offset,
             };
             match row {
                 Some(row) => {
-                    if self.checks.has_data(row, cells, &place)? {
-                        take(cells_of(row, cells, self.checks, &place))?;
+                    if self.checks.has_data(row, cells, &location)? {
+                        on_row(cells_of(row, cells, self.checks, &location))?;
                     }
                     self.begun = None;
                 }
-                None => self.begun = Some(place.line()),
+                None => self.begun = Some(location.line()),
             }
-            at += read;
+            offset += read;
         }
         Ok(())
     }
 
-    /// Passes the last row to `take` if it has no trailing newline.
+    /// Passes the last row to `on_row` if it has no trailing newline.
     pub(super) fn end(
         mut self,
         layout: &Layout,
         lines: &FirstLines,
-        take: impl FnOnce(TableRow<'_>) -> Result<(), UserError>,
+        on_row: impl FnOnce(TableRow<'_>) -> Result<(), UserError>,
     ) -> Result<(), UserError> {
         let Shape::Cells(cells) = &layout.shape else { return Ok(()) };
         let (_, row) = self.reader.read(b"");
-        let place = RowLocation {
+        let location = RowLocation {
             lines,
             file: self.file,
             name: &self.name,
@@ -137,29 +137,28 @@ impl PartParser {
             at: 0,
         };
         if self.quotes.as_ref().is_some_and(Quotes::is_inside) {
-            return Err(place.error(
-                "a quote opens a cell and nothing closes it\nhint: say --no-quotes if quotes are text",
-            ));
+            return Err(location
+                .error("unterminated quoted cell\nhint: pass --no-quotes if quotes are literal"));
         }
         match row {
-            Some(row) if self.checks.has_data(row, cells, &place)? => {
-                take(cells_of(row, cells, self.checks, &place))
+            Some(row) if self.checks.has_data(row, cells, &location)? => {
+                on_row(cells_of(row, cells, self.checks, &location))
             }
             _ => Ok(()),
         }
     }
 
-    /// Returns the location of the row at `at` in `text`, which starts after `line` lines of the
-    /// part.
+    /// Returns the location of the row at `offset` in `text`, which starts after `line` lines of
+    /// the part.
     fn place<'a>(
         &'a self,
         lines: &'a FirstLines,
         line: u64,
         text: &'a [u8],
-        at: usize,
+        offset: usize,
     ) -> RowLocation<'a> {
         let (file, name, start) = (self.file, self.name.as_str(), self.start);
-        RowLocation { lines, file, name, start, line, text, at }
+        RowLocation { lines, file, name, start, line, text, at: offset }
     }
 
     fn check_quotes(
@@ -171,11 +170,11 @@ impl PartParser {
         let Some(quotes) = &mut self.quotes else { return Ok(()) };
         let before = quotes.seen();
         quotes.pass(bytes);
-        let Some(fault) = quotes.fault() else { return Ok(()) };
-        let at = usize::try_from(fault - before).unwrap_or(0);
-        Err(self.place(lines, first, bytes, at).error(
-            "a cell goes on behind its closing quote\nhint: a quote in a quoted cell is written twice; say \
-             --no-quotes if quotes are text",
+        let Some(error_offset) = quotes.fault() else { return Ok(()) };
+        let offset = usize::try_from(error_offset - before).unwrap_or(0);
+        Err(self.place(lines, first, bytes, offset).error(
+            "text after a closing quote\nhint: double a quote inside a quoted cell, or pass \
+             --no-quotes if quotes are literal",
         ))
     }
 }
@@ -183,30 +182,33 @@ impl PartParser {
 fn cells_of<'a>(
     row: Row<'a>,
     cells: &'a Cells,
-    checks: Checks,
-    place: &'a RowLocation<'a>,
+    validator: Checks,
+    location: &'a RowLocation<'a>,
 ) -> TableRow<'a> {
-    TableRow { values: Values::Cells { row, places: &cells.places, checks }, place }
+    TableRow {
+        values: Values::Cells { row, places: &cells.places, checks: validator },
+        place: location,
+    }
 }
 
-/// Parses a line as a JSON object and passes it to `take`. Skips a blank line.
+/// Parses a line as a JSON object and passes it to `on_row`. Skips a blank line.
 fn object(
     line: &[u8],
     columns: &[String],
-    place: &RowLocation<'_>,
-    take: &mut impl FnMut(TableRow<'_>) -> Result<(), UserError>,
+    location: &RowLocation<'_>,
+    on_row: &mut impl FnMut(TableRow<'_>) -> Result<(), UserError>,
 ) -> Result<(), UserError> {
     let line = line.trim_ascii();
     if line.is_empty() {
         return Ok(());
     }
-    let mut found = vec![JsonField::default(); columns.len()];
-    if let Err(error) = json::read(line, columns, &mut found) {
+    let mut fields = vec![JsonField::default(); columns.len()];
+    if let Err(error) = json::read(line, columns, &mut fields) {
         if std::str::from_utf8(line).is_err() {
-            return Err(place.error(NOT_UTF8));
+            return Err(location.error(NOT_UTF8));
         }
-        return Err(place.error(&format!("it is no JSON object: {error}")));
+        return Err(location.error(&format!("invalid JSON object: {error}")));
     }
-    let texts: Vec<_> = found.iter().map(json::text).collect();
-    take(TableRow { values: Values::Object { line, texts: &texts }, place })
+    let texts: Vec<_> = fields.iter().map(json::text).collect();
+    on_row(TableRow { values: Values::Object { line, texts: &texts }, place: location })
 }

@@ -55,14 +55,14 @@ impl Quotes {
     }
 
     /// Handles `next`, the byte after a quote inside a quoted cell.
-    fn close(&mut self, next: u8, at: usize) {
+    fn close(&mut self, next: u8, offset: usize) {
         if next == b'"' {
             self.state = QuoteState::Inside;
             return;
         }
         self.state = QuoteState::Outside;
         if !self.separates(next) && next != b' ' {
-            self.fault.get_or_insert(self.seen + at as u64);
+            self.fault.get_or_insert(self.seen + offset as u64);
         }
     }
 
@@ -75,11 +75,11 @@ impl Quotes {
             self.close(*next, 0);
             from = usize::from(self.state == QuoteState::Inside);
         }
-        while let Some(found) = bytes.get(from..).and_then(|rest| memchr(b'"', rest)) {
-            let at = from + found;
-            from = at + 1;
+        while let Some(distance) = bytes.get(from..).and_then(|rest| memchr(b'"', rest)) {
+            let offset = from + distance;
+            from = offset + 1;
             if self.state == QuoteState::Outside {
-                let before = if at == 0 { Some(&self.last) } else { bytes.get(at - 1) };
+                let before = if offset == 0 { Some(&self.last) } else { bytes.get(offset - 1) };
                 if before.is_some_and(|before| self.separates(*before)) {
                     self.state = QuoteState::Inside;
                 }
@@ -122,16 +122,16 @@ mod tests {
     /// Returns the rows, checking that they are the same wherever the text is split in two.
     fn rows(text: &str) -> Vec<String> {
         let expected = in_pieces(text, 0);
-        for cut in 1..text.len() {
-            assert_eq!(in_pieces(text, cut), expected, "cut at {cut}");
+        for split in 1..text.len() {
+            assert_eq!(in_pieces(text, split), expected, "cut at {split}");
         }
         expected
     }
 
-    fn in_pieces(text: &str, cut: usize) -> Vec<String> {
+    fn in_pieces(text: &str, split: usize) -> Vec<String> {
         let mut quotes = Quotes::new(Some(b','));
         let mut rows = vec![String::new()];
-        for piece in [&text[..cut], &text[cut..]] {
+        for piece in [&text[..split], &text[split..]] {
             let mut rest = piece;
             while let Some(end) = quotes.pass_row(rest.as_bytes()) {
                 rows.last_mut().unwrap().push_str(&rest[..end]);
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_break_in_quotes_ends_no_row() {
+    fn quoted_newline_does_not_end_row() {
         assert_eq!(rows("a,\"b\nc\"\"\n\",d\ne"), ["a,\"b\nc\"\"\n\",d\n", "e"]);
         assert_eq!(
             rows("5\" pipe,x\n\"\"\n\"\"\"\n\"\n"),
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_goes_on_behind_a_closing_quote_is_a_fault() {
+    fn text_after_closing_quote_is_error() {
         let fault = |text: &[u8]| {
             let mut quotes = Quotes::new(Some(b','));
             quotes.pass(text);

@@ -30,8 +30,8 @@ impl TableRow<'_> {
     pub fn cell(&self, column: usize) -> Result<&[u8], UserError> {
         match &self.values {
             Values::Cells { row, places, checks } => {
-                let place = places.get(column).copied().unwrap_or(usize::MAX);
-                checks.clean(row.cell(place), self.place)
+                let index = places.get(column).copied().unwrap_or(usize::MAX);
+                checks.clean(row.cell(index), self.place)
             }
             Values::Object { texts, .. } => {
                 let text = texts.get(column).and_then(Option::as_deref).unwrap_or_default();
@@ -41,7 +41,7 @@ impl TableRow<'_> {
     }
 
     /// Returns an error that names the row's line.
-    pub fn error(&self, why: &str) -> UserError {
-        self.place.error(why)
+    pub fn error(&self, message: &str) -> UserError {
+        self.place.error(message)
     }
 }

@@ -68,8 +68,8 @@ pub(super) fn align(
             row_starts(&first.name, length, quoting, &planned)?
         };
         let ends = starts.iter().map(|(start, _)| *start).chain([length]);
-        let begins = [0].into_iter().chain(starts.iter().map(|(start, _)| *start));
-        for (part, (start, end)) in parts.iter_mut().zip(begins.zip(ends)) {
+        let part_starts = [0].into_iter().chain(starts.iter().map(|(start, _)| *start));
+        for (part, (start, end)) in parts.iter_mut().zip(part_starts.zip(ends)) {
             (part.start, part.end) = (start, end);
         }
         lines.0.insert(file, starts);
@@ -86,7 +86,7 @@ pub fn keep_rows(tasks: &mut [MapTask]) -> io::Result<()> {
     const ENDINGS: [&[u8]; 3] = [b".csv", b".tsv", b".tab"];
     let is_table = |part: &Part| {
         let name = part.name.to_ascii_lowercase();
-        ENDINGS.iter().any(|ending| name.ends_with(ending))
+        ENDINGS.iter().any(|extension| name.ends_with(extension))
     };
     let quoting = Quoting { separator: None, begin: 0 };
     align(tasks, &|part| is_table(part).then_some(quoting)).map(|_| ())
@@ -101,43 +101,43 @@ fn row_starts(
 ) -> io::Result<Vec<(u64, u64)>> {
     let (file, _) = InputSource::open(name)?;
     let mut quotes = Quotes::new(quoting.separator);
-    let mut room = vec![0; CHUNK_BYTES];
-    let (mut at, mut line) = (0_u64, 1_u64);
+    let mut buf = vec![0; CHUNK_BYTES];
+    let (mut offset, mut line) = (0_u64, 1_u64);
     let mut starts = Vec::with_capacity(planned.len());
-    let mut wanted = planned.iter().copied().peekable();
-    while at < length
-        && let Some(next) = wanted.peek().copied()
+    let mut targets = planned.iter().copied().peekable();
+    while offset < length
+        && let Some(next) = targets.peek().copied()
     {
         // Stop one byte early, so that a row starting exactly at the planned offset is found.
         let next = next.max(quoting.begin + 1) - 1;
-        let limit = if at < quoting.begin {
+        let limit = if offset < quoting.begin {
             quoting.begin
-        } else if at < next {
+        } else if offset < next {
             next
         } else {
             length
         };
-        let most = usize::try_from(limit - at).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
-        let read = file.read_at(room.get_mut(..most).unwrap_or_default(), at)?;
-        let bytes = room.get(..read).unwrap_or_default();
+        let read_bytes = usize::try_from(limit - offset).unwrap_or(CHUNK_BYTES).min(CHUNK_BYTES);
+        let read = file.read_at(buf.get_mut(..read_bytes).unwrap_or_default(), offset)?;
+        let bytes = buf.get(..read).unwrap_or_default();
         if read == 0 {
             break;
         }
-        let mut passed = read;
+        let mut consumed = read;
         let mut is_start = false;
-        if at < quoting.begin {
+        if offset < quoting.begin {
             // Title lines above the table may have unbalanced quotes, so ignore them.
-        } else if at < next {
+        } else if offset < next {
             // A byte-order mark is not part of the first cell.
-            let mark = at == 0 && bytes.starts_with(b"\xef\xbb\xbf");
-            quotes.pass(bytes.get(if mark { 3 } else { 0 }..).unwrap_or_default());
+            let has_bom = offset == 0 && bytes.starts_with(b"\xef\xbb\xbf");
+            quotes.pass(bytes.get(if has_bom { 3 } else { 0 }..).unwrap_or_default());
         } else if let Some(end) = quotes.pass_row(bytes) {
-            (passed, is_start) = (end, true);
+            (consumed, is_start) = (end, true);
         }
-        line += memchr_iter(b'\n', bytes.get(..passed).unwrap_or_default()).count() as u64;
-        at += passed as u64;
-        while is_start && wanted.next_if(|next| *next <= at).is_some() {
-            starts.push((at, line));
+        line += memchr_iter(b'\n', bytes.get(..consumed).unwrap_or_default()).count() as u64;
+        offset += consumed as u64;
+        while is_start && targets.next_if(|next| *next <= offset).is_some() {
+            starts.push((offset, line));
         }
     }
     starts.resize(planned.len(), (length, line));
@@ -150,9 +150,9 @@ mod tests {
     use crate::input::{list, plan};
 
     #[test]
-    fn parts_begin_where_rows_do() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.csv");
+    fn splits_start_at_row_boundaries() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.csv");
         let rows: Vec<String> =
             (0..200).map(|n| format!("{n},\"first\n{n},\"\"second\"\"\n\",7\n")).collect();
         let text = format!("a \"title\nn,text,seven\n{}", rows.concat());

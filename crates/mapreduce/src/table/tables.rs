@@ -36,18 +36,19 @@ impl Tables {
         tasks: &mut [MapTask],
     ) -> Result<Tables, InputError> {
         let mut layouts: Vec<Layout> = Vec::new();
-        let mut of_files = Vec::with_capacity(files.len());
+        let mut layout_indexes = Vec::with_capacity(files.len());
         for file in files {
             let layout = layout::of(file, columns, hints)?;
-            let known = layouts.iter().position(|known| *known == layout);
-            of_files.push(known.unwrap_or(layouts.len()) as u32);
-            if known.is_none() {
+            let existing = layouts.iter().position(|existing| *existing == layout);
+            layout_indexes.push(existing.unwrap_or(layouts.len()) as u32);
+            if existing.is_none() {
                 layouts.push(layout);
             }
         }
         let columns = columns.unwrap_or_default().to_vec();
         let lines = FirstLines::default();
-        let mut tables = Tables { columns, hints: hints.clone(), layouts, files: of_files, lines };
+        let mut tables =
+            Tables { columns, hints: hints.clone(), layouts, files: layout_indexes, lines };
         let quoting = |part: &Part| tables.layout(part.file)?.quoting(hints);
         let aligned = align(tasks, &quoting);
         tables.lines = aligned.map_err(|source: io::Error| unreadable(b"the input", source))?;

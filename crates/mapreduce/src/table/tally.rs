@@ -38,21 +38,21 @@ impl Tally {
     /// Merges another tally of the same group.
     #[inline]
     pub(super) fn add(&mut self, other: &Tally, function: Function) {
-        let with = |one: Decimal, two: Decimal| match function {
-            Function::Count => Some(one),
-            Function::Sum | Function::Average => one.plus(two),
-            Function::Minimum => Some(one.min(two)),
-            Function::Maximum => Some(one.max(two)),
+        let combine = |a: Decimal, b: Decimal| match function {
+            Function::Count => Some(a),
+            Function::Sum | Function::Average => a.plus(b),
+            Function::Minimum => Some(a.min(b)),
+            Function::Maximum => Some(a.max(b)),
         };
         if self.count == 0 || other.count == 0 {
-            let is_too_long = self.is_too_long || other.is_too_long;
-            let kept = if self.count == 0 { *other } else { *self };
-            *self = Tally { is_too_long, ..kept };
+            let has_overflowed = self.is_too_long || other.is_too_long;
+            let non_empty = if self.count == 0 { *other } else { *self };
+            *self = Tally { is_too_long: has_overflowed, ..non_empty };
             return;
         }
         self.count = self.count.saturating_add(other.count);
         self.is_too_long |= other.is_too_long;
-        match (with(self.point, other.point), with(self.comma, other.comma)) {
+        match (combine(self.point, other.point), combine(self.comma, other.comma)) {
             (Some(point), Some(comma)) => (self.point, self.comma) = (point, comma),
             _ => self.is_too_long = true,
         }
@@ -60,27 +60,27 @@ impl Tally {
 
     #[inline]
     pub(super) fn store(&self) -> [u8; TALLY_BYTES] {
-        let mut to = [0; TALLY_BYTES];
-        if let Some(count) = to.first_chunk_mut() {
+        let mut bytes = [0; TALLY_BYTES];
+        if let Some(count) = bytes.first_chunk_mut() {
             *count = self.count.to_le_bytes();
         }
-        to[FLAG] = u8::from(self.is_too_long);
-        let (front, comma) = to.split_at_mut(COMMA);
+        bytes[FLAG] = u8::from(self.is_too_long);
+        let (front, comma) = bytes.split_at_mut(COMMA);
         if let (Some(point), Some(comma)) = (front.last_chunk_mut(), comma.first_chunk_mut()) {
             self.point.store(point);
             self.comma.store(comma);
         }
-        to
+        bytes
     }
 
     /// Decodes a tally, or returns `None` if the bytes are invalid.
     #[inline]
-    pub(super) fn load(from: &[u8]) -> Option<Tally> {
-        let from: &[u8; TALLY_BYTES] = from.try_into().ok()?;
-        let (front, comma) = from.split_at(COMMA);
+    pub(super) fn load(bytes: &[u8]) -> Option<Tally> {
+        let bytes: &[u8; TALLY_BYTES] = bytes.try_into().ok()?;
+        let (front, comma) = bytes.split_at(COMMA);
         Some(Tally {
-            count: u64::from_le_bytes(*from.first_chunk()?),
-            is_too_long: from[FLAG] != 0,
+            count: u64::from_le_bytes(*bytes.first_chunk()?),
+            is_too_long: bytes[FLAG] != 0,
             point: Decimal::load(front.last_chunk()?),
             comma: Decimal::load(comma.first_chunk()?),
         })

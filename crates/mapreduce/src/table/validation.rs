@@ -49,22 +49,22 @@ impl Checks {
         self,
         row: Row<'_>,
         cells: &Cells,
-        place: &RowLocation<'_>,
+        location: &RowLocation<'_>,
     ) -> Result<bool, UserError> {
         let first = trimmed(row.cell(0));
         if first.is_empty() && row.iter().all(|cell| trimmed(cell).is_empty()) {
             return Ok(false);
         }
         if row.len() != cells.width {
-            self.check_width(row, cells, place)?;
+            self.check_width(row, cells, location)?;
         }
         if is_header(row, cells) {
             return Ok(false);
         }
         if !self.keeps_totals && is_totals(row, first, cells.width) {
-            return Err(place.error(
-                "this looks like a row of totals, which would count twice\nhint: remove it, or say \
-                 --keep-totals if it is a row like others",
+            return Err(location.error(
+                "this looks like a totals row, which would be counted twice\nhint: remove it, or \
+                 pass --keep-totals if it is ordinary data",
             ));
         }
         Ok(true)
@@ -74,19 +74,19 @@ impl Checks {
         self,
         row: Row<'_>,
         cells: &Cells,
-        place: &RowLocation<'_>,
+        location: &RowLocation<'_>,
     ) -> Result<(), UserError> {
         let (count, width) = (row.len(), cells.width);
         if count > width && row.iter().skip(width).any(|cell| !trimmed(cell).is_empty()) {
-            return Err(place.error(&format!(
-                "it has {count} cells, and the table {width} columns\nhint: a cell with a separator in it \
-                 must be in quotes"
+            return Err(location.error(&format!(
+                "the row has {count} cells, but the table has {width} columns\nhint: quote cells \
+                 that contain a separator"
             )));
         }
         if count < width && !self.fills_rows {
-            return Err(place.error(&format!(
-                "it has {count} cells, and the table {width} columns\nhint: say --fill-rows if the \
-                 missing ones are empty"
+            return Err(location.error(&format!(
+                "the row has {count} cells, but the table has {width} columns\nhint: pass \
+                 --fill-rows to treat missing cells as empty"
             )));
         }
         Ok(())
@@ -96,7 +96,7 @@ impl Checks {
     pub(super) fn clean<'r>(
         self,
         cell: &'r [u8],
-        place: &RowLocation<'_>,
+        location: &RowLocation<'_>,
     ) -> Result<&'r [u8], UserError> {
         let text = trimmed(cell);
         if text.len() == cell.len() || self.has_no_quotes || !text.starts_with(b"\"") {
@@ -107,9 +107,9 @@ impl Checks {
         if text.len() > 1 && text.ends_with(b"\"") && !inner.contains(&b'"') {
             return Ok(trimmed(inner));
         }
-        Err(place.error(
-            "a blank is before a quote\nhint: remove blanks between separators and quotes, or say \
-             --no-quotes if quotes are text",
+        Err(location.error(
+            "whitespace before a quote\nhint: remove whitespace between separators and quotes, or \
+             pass --no-quotes if quotes are literal",
         ))
     }
 }
@@ -117,7 +117,7 @@ impl Checks {
 /// Returns whether the row repeats the header, as in concatenated files.
 #[inline]
 fn is_header(row: Row<'_>, cells: &Cells) -> bool {
-    let is_name = |(place, name): (&usize, &String)| trimmed(row.cell(*place)) == name.as_bytes();
+    let is_name = |(index, name): (&usize, &String)| trimmed(row.cell(*index)) == name.as_bytes();
     let mut columns = cells.places.iter().zip(&cells.names);
     columns.next().is_some_and(is_name) && columns.all(is_name)
 }
@@ -130,10 +130,11 @@ fn is_totals(row: Row<'_>, first: &[u8], width: usize) -> bool {
         let number = filled.next().is_some_and(|cell| matches!(read(cell), Cell::Number(_)));
         return width > 2 && number && filled.next().is_none();
     }
-    let starts = matches!(first.first(), Some(b't' | b'T' | b's' | b'S' | b'g' | b'G' | 0x80..));
-    if !starts || first.len() > 24 {
+    let may_be_label =
+        matches!(first.first(), Some(b't' | b'T' | b's' | b'S' | b'g' | b'G' | 0x80..));
+    if !may_be_label || first.len() > 24 {
         return false;
     }
-    let said = String::from_utf8_lossy(first).to_lowercase();
-    TOTALS.contains(&said.trim_end_matches(':').trim_end())
+    let label = String::from_utf8_lossy(first).to_lowercase();
+    TOTALS.contains(&label.trim_end_matches(':').trim_end())
 }

@@ -98,11 +98,11 @@ pub(super) fn run<J: Job>(
             task,
             attempt,
             Box::new(|output| {
-                let mut direct = LineSink::new(output);
-                records.map(job, &mut direct, LineSink::take_error)?;
-                let mut figures = records.figures;
-                (figures.emitted, figures.emitted_bytes) = (direct.emitted, direct.emitted_bytes);
-                Ok((figures, records.selection.finish()?))
+                let mut sink = LineSink::new(output);
+                records.map(job, &mut sink, LineSink::take_error)?;
+                let mut stats = records.figures;
+                (stats.emitted, stats.emitted_bytes) = (sink.emitted, sink.emitted_bytes);
+                Ok((stats, records.selection.finish()?))
             }),
         );
     }
@@ -120,9 +120,9 @@ pub(super) fn run<J: Job>(
             guarded(|| Ok(buffer.finish()))?
         }
     };
-    let (writer, spilled, counters) = spiller.into_parts()?;
-    let (figures, selection) = (records.figures, records.selection);
-    let mut output = finish(writer, spilled, counters, figures, task, attempt, monitor)?;
+    let (writer, spill_stats, counters) = spiller.into_parts()?;
+    let (stats, selection) = (records.figures, records.selection);
+    let mut output = finish(writer, spill_stats, counters, stats, task, attempt, monitor)?;
     output.skipped = selection.finish()?;
     Ok(output)
 }
@@ -141,11 +141,11 @@ pub(crate) fn write_output(
     let mut counters = Counters::default();
     let mut sink = |bytes: &[u8]| file.write(bytes);
     let mut output = Output::new(&mut sink, &mut counters);
-    let (mut figures, skipped) = fill(&mut output)?;
+    let (mut stats, skipped) = fill(&mut output)?;
     output.flush()?;
-    figures.output_records = output.lines();
-    figures.output_bytes = file.bytes;
-    Ok(MapOutput { file: file.finish()?, figures, counters, skipped })
+    stats.output_records = output.lines();
+    stats.output_bytes = file.bytes;
+    Ok(MapOutput { file: file.finish()?, figures: stats, counters, skipped })
 }
 
 /// Maps the records in `only` and discards the output.
@@ -197,24 +197,24 @@ impl<'a> Records<'a> {
         selection: Selection<'a>,
         monitor: &'a dyn Monitor,
     ) -> Records<'a> {
-        let figures = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
-        Records { task, attempt, selection, monitor, figures }
+        let stats = MapFigures { input_bytes: task.bytes(), ..MapFigures::default() };
+        Records { task, attempt, selection, monitor, figures: stats }
     }
 
-    /// Maps all selected records into `buffer`. `failed` polls the buffer for a pending error.
+    /// Maps all selected records into `buffer`. `take_error` polls the buffer for a pending error.
     fn map<J: Job, E: Emit>(
         &mut self,
         job: &J,
         buffer: &mut E,
-        mut failed: impl FnMut(&mut E) -> Option<TaskError>,
+        mut take_error: impl FnMut(&mut E) -> Option<TaskError>,
     ) -> Result<(), TaskError> {
         let mut mapper = job.mapper();
         self.for_each_batch(&mut |this, batch| {
             this.map_batch(job, &mut mapper, batch, buffer)?;
-            failed(buffer).map_or(Ok(()), Err)
+            take_error(buffer).map_or(Ok(()), Err)
         })?;
         guarded(|| Ok(mapper.finish(buffer)?))?;
-        failed(buffer).map_or(Ok(()), Err)
+        take_error(buffer).map_or(Ok(()), Err)
     }
 
     /// Passes each batch of the task's input to `map`, reporting progress and checking for
@@ -251,14 +251,14 @@ impl<'a> Records<'a> {
         let first = self.figures.input_records;
         if self.selection.is_everything() {
             self.figures.input_records += lines(&batch);
-            let mapped = guarded(|| Ok(mapper.map_batch(batch, buffer)?));
-            return mapped.map_err(|error| located(job, &batch, first, error));
+            let result = guarded(|| Ok(mapper.map_batch(batch, buffer)?));
+            return result.map_err(|error| located(job, &batch, first, error));
         }
         for (number, record) in (first..).zip(records(mapper, &batch)) {
             self.figures.input_records += 1;
             if self.selection.wants(number, &record)? {
-                let mapped = guarded(|| Ok(mapper.map(record, buffer)?));
-                mapped.map_err(|error| blamed(&record, Some(number..number + 1), error))?;
+                let result = guarded(|| Ok(mapper.map(record, buffer)?));
+                result.map_err(|error| blamed(&record, Some(number..number + 1), error))?;
             }
         }
         self.figures.skipped_records = self.selection.skipped;
@@ -301,15 +301,15 @@ impl Emit for DiscardSink {
 fn located<J: Job>(job: &J, batch: &Batch<'_>, first: u64, error: TaskError) -> TaskError {
     let mut mapper = job.mapper();
     let failing = (first..).zip(records(&mapper, batch)).find(|(_, record)| {
-        let mapped: Result<Result<(), UserError>, TaskError> =
+        let result: Result<Result<(), UserError>, TaskError> =
             guarded(|| Ok(mapper.map(*record, &mut DiscardSink)));
-        !matches!(mapped, Ok(Ok(())))
+        !matches!(result, Ok(Ok(())))
     });
     if let Some((number, record)) = failing {
         return blamed(&record, Some(number..number + 1), error);
     }
-    let whole = Record { bytes: batch.bytes, source: batch.source, offset: batch.offset };
-    blamed(&whole, Some(first..first + lines(batch)), error)
+    let batch_record = Record { bytes: batch.bytes, source: batch.source, offset: batch.offset };
+    blamed(&batch_record, Some(first..first + lines(batch)), error)
 }
 
 fn blamed(record: &Record<'_>, suspects: Option<Range<u64>>, error: TaskError) -> TaskError {
@@ -322,9 +322,9 @@ fn blamed(record: &Record<'_>, suspects: Option<Range<u64>>, error: TaskError) -
 /// Finishes the shuffle file, after merging its runs if there are many or they are small.
 pub(crate) fn finish(
     writer: ShuffleWriter,
-    spilled: SpillStats,
+    spill_stats: SpillStats,
     counters: Counters,
-    mut figures: MapFigures,
+    mut stats: MapFigures,
     task: &MapTask,
     attempt: &Attempt,
     monitor: &dyn Monitor,
@@ -332,21 +332,21 @@ pub(crate) fn finish(
     let file = path(task, attempt);
     let runs = writer.runs();
     let ranges = u64::from(runs) * u64::from(attempt.reduces.max(1));
-    let small = runs > 1 && writer.stored_bytes() / ranges.max(1) < RANGE_BYTES_MIN;
+    let has_small_runs = runs > 1 && writer.stored_bytes() / ranges.max(1) < RANGE_BYTES_MIN;
     let written = writer.finish();
-    let mut section = written.map_err(|source| TaskError::files("write", &file, source))?;
-    if runs > RUNS_MAX || small {
-        figures.spilled_bytes = section.stored_bytes;
+    let mut totals = written.map_err(|source| TaskError::files("write", &file, source))?;
+    if runs > RUNS_MAX || has_small_runs {
+        stats.spilled_bytes = totals.stored_bytes;
         let merged = merge_runs(&file, task, attempt, monitor);
-        section = merged.inspect_err(|_| remove(&file))?;
+        totals = merged.inspect_err(|_| remove(&file))?;
     }
-    figures.emitted = spilled.emitted;
-    figures.emitted_bytes = spilled.emitted_bytes;
-    figures.spills = spilled.full;
-    figures.records = section.records;
-    figures.decoded_bytes = section.decoded_bytes;
-    figures.stored_bytes = section.stored_bytes;
-    Ok(MapOutput { file, figures, counters, skipped: None })
+    stats.emitted = spill_stats.emitted;
+    stats.emitted_bytes = spill_stats.emitted_bytes;
+    stats.spills = spill_stats.buffer_fills;
+    stats.records = totals.records;
+    stats.decoded_bytes = totals.decoded_bytes;
+    stats.stored_bytes = totals.stored_bytes;
+    Ok(MapOutput { file, figures: stats, counters, skipped: None })
 }
 
 fn remove(file: &Path) {
@@ -373,7 +373,7 @@ fn merge_runs(
         let runs = source.bucket(bucket)?;
         let context = MergeContext {
             fetch: &fetch,
-            folder: &attempt.folder,
+            dir: &attempt.folder,
             name: &name,
             memory_bytes: attempt.gather_bytes(),
             monitor,

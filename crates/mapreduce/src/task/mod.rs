@@ -41,10 +41,10 @@ pub(crate) fn open_part<'a>(
     attempt: &Attempt,
     monitor: &dyn Monitor,
 ) -> Result<BatchReader<'a>, TaskError> {
-    let most = attempt.record_bytes_max();
+    let limit = attempt.record_bytes_max();
     match monitor.input_files() {
-        Some(files) => BatchReader::open_of(files, part, task, most),
-        None => BatchReader::open(part, task, most),
+        Some(files) => BatchReader::open_of(files, part, task, limit),
+        None => BatchReader::open(part, task, limit),
     }
 }
 

@@ -8,7 +8,7 @@ pub trait Monitor: Send + Sync {
     fn advanced(&self, amount: u64);
 
     /// Reports the amount of work that remains, in the unit of [`Monitor::advanced`].
-    fn expect(&self, _more: u64) {}
+    fn expect(&self, _remaining: u64) {}
 
     /// Returns the job's input file resolver. With `None`, input names are opened as they are.
     fn input_files(&self) -> Option<&InputFiles> {

@@ -51,13 +51,13 @@ impl Drop for OutputFile {
     }
 }
 
-/// Durably renames `temporary` to the output of reduce task `reduce` in `folder`, which must be on
+/// Durably renames `temporary` to the output of reduce task `reduce` in `dir`, which must be on
 /// the same file system. If two attempts commit, the later one wins.
 ///
 /// # Errors
 /// Fails if the rename or the directory sync fails.
-pub fn commit(temporary: &Path, folder: &Path, reduce: u32) -> io::Result<PathBuf> {
-    let path = put_in_place(temporary, folder, &output_name(reduce))?;
-    sync_directory(folder)?;
+pub fn commit(temporary: &Path, dir: &Path, reduce: u32) -> io::Result<PathBuf> {
+    let path = put_in_place(temporary, dir, &output_name(reduce))?;
+    sync_directory(dir)?;
     Ok(path)
 }

@@ -102,7 +102,7 @@ pub(crate) fn run_with(
             buckets.push(bucket);
         }
     }
-    let mut figures = ReduceFigures {
+    let mut stats = ReduceFigures {
         runs: buckets.iter().map(|bucket| bucket.runs.len() as u64).sum(),
         fetched_bytes: buckets.iter().map(Bucket::stored_bytes).sum(),
         ..ReduceFigures::default()
@@ -110,26 +110,26 @@ pub(crate) fn run_with(
     let name = format!("reduce-{}-{:016x}", task.number, attempt.attempt);
     let context = MergeContext {
         fetch,
-        folder: &attempt.folder,
+        dir: &attempt.folder,
         name: &name,
         memory_bytes: attempt.gather_bytes(),
         monitor,
     };
     let sorted = SortedRuns::prepare(&buckets, context)?;
     drop(buckets);
-    figures.records = sorted.records();
-    monitor.expect(figures.records);
-    figures.spilled_bytes = sorted.scratch_bytes;
+    stats.records = sorted.records();
+    monitor.expect(stats.records);
+    stats.spilled_bytes = sorted.scratch_bytes;
     let mut file = OutputFile::create(attempt.folder.join(&name))?;
     let mut counters = Counters::default();
     let mut sink = |bytes: &[u8]| file.write(bytes);
     let mut output = Output::new(&mut sink, &mut counters);
     let mut merge = sorted.merge()?;
-    figures.keys = consume(&mut merge, &mut output)?;
+    stats.keys = consume(&mut merge, &mut output)?;
     output.flush()?;
-    figures.output_records = output.lines();
-    figures.output_bytes = file.bytes;
-    Ok(ReduceOutput { file: file.finish()?, figures, counters })
+    stats.output_records = output.lines();
+    stats.output_bytes = file.bytes;
+    Ok(ReduceOutput { file: file.finish()?, figures: stats, counters })
 }
 
 /// Runs the reduce task `task` of `job`.

@@ -24,9 +24,9 @@ impl<'a> Selection<'a> {
         Selection { skip, only: None, path, file: None, skipped: 0 }
     }
 
-    /// Selects the range `only`, except `skip`.
-    pub(crate) fn only(only: Range<u64>, skip: &'a [u64]) -> Selection<'a> {
-        Selection { skip, only: Some(only), path: PathBuf::new(), file: None, skipped: 0 }
+    /// Selects the range `range`, except `skip`.
+    pub(crate) fn only(range: Range<u64>, skip: &'a [u64]) -> Selection<'a> {
+        Selection { skip, only: Some(range), path: PathBuf::new(), file: None, skipped: 0 }
     }
 
     /// Returns whether every record is selected, in which case no per-record check is needed.
@@ -41,13 +41,15 @@ impl<'a> Selection<'a> {
 
     /// Returns whether any of `records` may be selected.
     pub(crate) fn is_among(&self, records: Range<u64>) -> bool {
-        self.only.as_ref().is_none_or(|only| only.start < records.end && records.start < only.end)
+        self.only
+            .as_ref()
+            .is_none_or(|range| range.start < records.end && records.start < range.end)
     }
 
     /// Returns whether to map record `number`. Outside a probe, a skipped record is counted and
     /// saved.
     pub(crate) fn wants(&mut self, number: u64, record: &Record<'_>) -> Result<bool, TaskError> {
-        if self.only.as_ref().is_some_and(|only| !only.contains(&number)) {
+        if self.only.as_ref().is_some_and(|range| !range.contains(&number)) {
             return Ok(false);
         }
         if self.skip.binary_search(&number).is_err() {

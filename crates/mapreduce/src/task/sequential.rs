@@ -21,12 +21,12 @@ struct AllPairs {
 impl Emit for AllPairs {
     fn emit(&mut self, key: &[u8], value: &[u8]) {
         // Look the key up first, to avoid an allocation in the common case that it exists.
-        let held = match self.values.get_mut(key) {
-            Some(held) => held,
+        let list = match self.values.get_mut(key) {
+            Some(list) => list,
             None => self.values.entry(key.to_vec()).or_default(),
         };
-        held.extend_from_slice(&(value.len() as u32).to_le_bytes());
-        held.extend_from_slice(value);
+        list.extend_from_slice(&(value.len() as u32).to_le_bytes());
+        list.extend_from_slice(value);
     }
 
     fn count(&mut self, _group: &str, _name: &str, _amount: i64) {}
@@ -54,9 +54,9 @@ pub(super) fn run_maps<J: Job>(
     let mut counters = Counters::default();
     let mut sink = |bytes: &[u8]| file.write(bytes);
     let mut out = Output::new(&mut sink, &mut counters);
-    let mut direct = LineSink::new(&mut out);
-    map_all(job, files, &mut direct)?;
-    if let Some(error) = direct.take_error() {
+    let mut line_sink = LineSink::new(&mut out);
+    map_all(job, files, &mut line_sink)?;
+    if let Some(error) = line_sink.take_error() {
         return Err(error);
     }
     out.flush()?;
@@ -64,31 +64,31 @@ pub(super) fn run_maps<J: Job>(
     Ok(())
 }
 
-fn map_all<J: Job, E: Emit>(job: &J, files: &[InputFile], to: &mut E) -> Result<(), TaskError> {
+fn map_all<J: Job, E: Emit>(job: &J, files: &[InputFile], sink: &mut E) -> Result<(), TaskError> {
     for task in whole_files(files) {
         let mut mapper = job.mapper();
         for part in &task.parts {
             let mut reader = BatchReader::open(part, task.number, 1 << 30)?;
             while let Some(batch) = reader.next_batch()? {
                 for record in records(&mapper, &batch) {
-                    mapper.map(record, to)?;
+                    mapper.map(record, sink)?;
                 }
             }
         }
-        mapper.finish(to)?;
+        mapper.finish(sink)?;
     }
     Ok(())
 }
 
 pub(super) fn run<J: Job>(job: &J, files: &[InputFile], output: &Path) -> Result<(), TaskError> {
-    let mut everything = AllPairs::default();
-    map_all(job, files, &mut everything)?;
+    let mut pairs = AllPairs::default();
+    map_all(job, files, &mut pairs)?;
     let mut file = OutputFile::create(output.to_owned())?;
     let mut counters = Counters::default();
     let mut sink = |bytes: &[u8]| file.write(bytes);
     let mut out = Output::new(&mut sink, &mut counters);
     let mut reducer = job.reducer();
-    for (key, values) in &everything.values {
+    for (key, values) in &pairs.values {
         reducer.reduce(key, &mut Values::new(&mut Stored(values)), &mut out)?;
     }
     reducer.finish(&mut out)?;

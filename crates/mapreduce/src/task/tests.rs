@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use super::*;
 use crate::api::{
@@ -30,9 +31,9 @@ fn run(
     reduces: u32,
     memory_bytes: u64,
 ) -> Result<Done, TaskError> {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let files = list(&[input.to_str().unwrap()]).unwrap();
-    let mut done = Done {
+    let mut result = Done {
         outputs: Vec::new(),
         maps: Vec::new(),
         reduces: Vec::new(),
@@ -43,7 +44,7 @@ fn run(
         attempt,
         reduces,
         memory_bytes,
-        folder: folder.path().to_owned(),
+        folder: dir.path().to_owned(),
         skip: Vec::new(),
     };
     let tasks = plan(&files, split_bytes);
@@ -51,24 +52,24 @@ fn run(
     for task in &tasks {
         let output = program.map(task, &attempt(u64::from(task.number)), &Unwatched)?;
         paths.push(output.file);
-        done.maps.push(output.figures);
-        done.counters.add_all(&output.counters);
+        result.maps.push(output.figures);
+        result.counters.add_all(&output.counters);
     }
     let fetch = LocalFetch::new(paths);
     for number in 0..reduces {
         let task = ReduceTask { number, maps: tasks.len() as u32 };
         let output = program.reduce(task, &fetch, &attempt(1000), &Unwatched)?;
-        let path = commit(&output.file, folder.path(), number).unwrap();
-        done.outputs.push(fs::read(path).unwrap());
-        done.reduces.push(output.figures);
-        done.counters.add_all(&output.counters);
+        let path = commit(&output.file, dir.path(), number).unwrap();
+        result.outputs.push(fs::read(path).unwrap());
+        result.reduces.push(output.figures);
+        result.counters.add_all(&output.counters);
     }
-    Ok(done)
+    Ok(result)
 }
 
 fn sequential(program: &dyn Program, input: &Path) -> Vec<u8> {
-    let folder = tempfile::tempdir().unwrap();
-    let output = folder.path().join("out");
+    let dir = tempfile::tempdir().unwrap();
+    let output = dir.path().join("out");
     program.sequential(&list(&[input.to_str().unwrap()]).unwrap(), &output).unwrap();
     fs::read(output).unwrap()
 }
@@ -80,13 +81,13 @@ fn sorted_lines(outputs: &[u8]) -> Vec<&[u8]> {
 }
 
 fn check(program: &dyn Program, input: &Path, split_bytes: u64, reduces: u32, memory: u64) -> Done {
-    let done = run(program, input, split_bytes, reduces, memory).unwrap();
-    let expect = sequential(program, input);
+    let result = run(program, input, split_bytes, reduces, memory).unwrap();
+    let expected = sequential(program, input);
     assert!(
-        sorted_lines(&done.outputs.concat()) == sorted_lines(&expect),
+        sorted_lines(&result.outputs.concat()) == sorted_lines(&expected),
         "split {split_bytes}, reduces {reduces}, memory {memory}"
     );
-    done
+    result
 }
 
 /// Generates pseudorandom text with `words` distinct words and up to ten per line.
@@ -114,57 +115,57 @@ fn text(words: u64, lines: usize, seed: u64) -> Vec<u8> {
 }
 
 fn folder_of(files: &[(&str, &[u8])]) -> tempfile::TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (name, bytes) in files {
-        fs::write(folder.path().join(name), bytes).unwrap();
+        fs::write(dir.path().join(name), bytes).unwrap();
     }
-    folder
+    dir
 }
 
 #[test]
-fn built_in_jobs_give_what_the_sequential_run_gives() {
-    let (one, two) = (text(2000, 3000, 1), text(50, 2000, 2));
-    let folder = folder_of(&[("one", &one), ("two", &two), ("empty", b"")]);
-    let files = list(&[folder.path().to_str().unwrap()]).unwrap();
+fn built_in_jobs_match_sequential_run() {
+    let (first, second) = (text(2000, 3000, 1), text(50, 2000, 2));
+    let dir = folder_of(&[("one", &first), ("two", &second), ("empty", b"")]);
+    let files = list(&[dir.path().to_str().unwrap()]).unwrap();
     for (split_bytes, reduces) in [(1 << 20, 10), (10_000, 3), (999, 1)] {
         let maps = plan(&files, split_bytes).len() as u32;
-        check(&Compiled(WordCount), folder.path(), split_bytes, reduces, 1 << 20);
-        check(&Compiled(Indexer), folder.path(), split_bytes, reduces, 1 << 20);
-        check(&Compiled(Top::new(17)), folder.path(), split_bytes, 1, 1 << 20);
+        check(&Compiled(WordCount), dir.path(), split_bytes, reduces, 1 << 20);
+        check(&Compiled(Indexer), dir.path(), split_bytes, reduces, 1 << 20);
+        check(&Compiled(Top::new(17)), dir.path(), split_bytes, 1, 1 << 20);
         let grep = Compiled(Grep::new(b"bcd", maps));
-        let done = check(&grep, folder.path(), split_bytes, reduces, 1 << 20);
-        assert!(done.outputs.concat() == sequential(&grep, folder.path()), "not in order");
+        let result = check(&grep, dir.path(), split_bytes, reduces, 1 << 20);
+        assert!(result.outputs.concat() == sequential(&grep, dir.path()), "not in order");
         let sort = Compiled(Sort::new(sample(&files, reduces).unwrap()));
-        let done = check(&sort, folder.path(), split_bytes, reduces, 1 << 20);
-        assert!(done.outputs.concat() == sequential(&sort, folder.path()), "not in order");
-        assert!(done.outputs.iter().all(|output| !output.is_empty()), "an empty range");
+        let result = check(&sort, dir.path(), split_bytes, reduces, 1 << 20);
+        assert!(result.outputs.concat() == sequential(&sort, dir.path()), "not in order");
+        assert!(result.outputs.iter().all(|output| !output.is_empty()), "an empty range");
     }
 }
 
 #[test]
-fn buffers_that_are_too_small_spill_and_merge() {
+fn small_buffers_spill_and_merge() {
     let bytes = text(1 << 40, 40_000, 3);
-    let folder = folder_of(&[("one", &bytes)]);
-    let done = check(&Compiled(WordCount), folder.path(), 1 << 30, 4, 1 << 19);
-    assert!(done.maps[0].spills > 16, "{:?}", done.maps);
-    assert!(done.maps[0].spilled_bytes > 0, "{:?}", done.maps);
-    let files = list(&[folder.path().to_str().unwrap()]).unwrap();
+    let dir = folder_of(&[("one", &bytes)]);
+    let result = check(&Compiled(WordCount), dir.path(), 1 << 30, 4, 1 << 19);
+    assert!(result.maps[0].spills > 16, "{:?}", result.maps);
+    assert!(result.maps[0].spilled_bytes > 0, "{:?}", result.maps);
+    let files = list(&[dir.path().to_str().unwrap()]).unwrap();
     let sort = Compiled(Sort::new(sample(&files, 3).unwrap()));
-    let done = check(&sort, folder.path(), 100_000, 3, 1 << 18);
-    assert!(done.maps.iter().any(|figures| figures.spills > 0), "{:?}", done.maps);
-    assert!(done.reduces.iter().any(|figures| figures.spilled_bytes > 0), "{:?}", done.reduces);
+    let result = check(&sort, dir.path(), 100_000, 3, 1 << 18);
+    assert!(result.maps.iter().any(|figures| figures.spills > 0), "{:?}", result.maps);
+    assert!(result.reduces.iter().any(|figures| figures.spilled_bytes > 0), "{:?}", result.reduces);
 }
 
 #[test]
-fn figures_count_what_was_done() {
-    let folder = folder_of(&[("one", b"a b a\nb a\n\nlast")]);
-    let done = check(&Compiled(WordCount), folder.path(), 1 << 20, 1, 1 << 20);
-    let map = done.maps[0];
+fn stats_match_input() {
+    let dir = folder_of(&[("one", b"a b a\nb a\n\nlast")]);
+    let result = check(&Compiled(WordCount), dir.path(), 1 << 20, 1, 1 << 20);
+    let map = result.maps[0];
     assert_eq!((map.input_bytes, map.input_records, map.emitted, map.records), (15, 4, 6, 3));
     assert_eq!(map.emitted_bytes, 9 + 6 * 8);
-    let reduce = done.reduces[0];
+    let reduce = result.reduces[0];
     assert_eq!((reduce.records, reduce.keys, reduce.output_records), (3, 3, 3));
-    assert_eq!(done.outputs.concat(), b"a 3\nb 2\nlast 1\n");
+    assert_eq!(result.outputs.concat(), b"a 3\nb 2\nlast 1\n");
     assert_eq!(reduce.output_bytes, 15);
 }
 
@@ -179,7 +180,7 @@ impl Mapper for CollectMapper {
         if record.bytes == b"refuse" {
             return Err("refused".into());
         }
-        assert!(record.bytes != b"panic", "told to");
+        assert!(record.bytes != b"panic", "test panic");
         let (key, value) = record.bytes.split_at(record.bytes.len().min(1));
         out.emit(key, value);
         Ok(())
@@ -234,27 +235,27 @@ impl Job for Collect {
 }
 
 #[test]
-fn values_come_in_the_order_of_the_input() {
+fn values_arrive_in_input_order() {
     let lines: String =
         (0..20_000).map(|n| format!("{}{n}\n", ["a", "b", "!", "c"][n % 4])).collect();
-    let folder = folder_of(&[("one", lines.as_bytes())]);
-    let done = check(&Compiled(Collect), folder.path(), 7001, 2, 1 << 16);
-    assert_eq!(done.counters.get("lines", "all"), 20_000);
-    assert_eq!(done.counters.get("keys", "all"), 4);
+    let dir = folder_of(&[("one", lines.as_bytes())]);
+    let result = check(&Compiled(Collect), dir.path(), 7001, 2, 1 << 16);
+    assert_eq!(result.counters.get("lines", "all"), 20_000);
+    assert_eq!(result.counters.get("keys", "all"), 4);
 }
 
 #[test]
-fn half_of_all_records_may_have_one_key() {
+fn handles_skewed_key() {
     let lines: String = (0..60_000)
         .map(|n| if n % 2 == 0 { format!("k{n}\n") } else { format!("{n}\n") })
         .collect();
-    let folder = folder_of(&[("one", lines.as_bytes())]);
-    let done = check(&Compiled(Collect), folder.path(), 100_000, 3, 1 << 16);
-    assert!(done.maps.iter().all(|figures| figures.spills > 0));
+    let dir = folder_of(&[("one", lines.as_bytes())]);
+    let result = check(&Compiled(Collect), dir.path(), 100_000, 3, 1 << 16);
+    assert!(result.maps.iter().all(|figures| figures.spills > 0));
 }
 
 #[test]
-fn a_record_may_be_a_quarter_of_the_memory_and_no_more() {
+fn record_limit_is_quarter_of_memory() {
     let memory = 1 << 20;
     let long = |length: usize| {
         let mut lines = vec![b'x'; length];
@@ -262,28 +263,28 @@ fn a_record_may_be_a_quarter_of_the_memory_and_no_more() {
         lines.extend(vec![b'y'; length]);
         lines
     };
-    let folder = folder_of(&[("one", &long(memory / 4)), ("two", &long(memory / 4))]);
+    let dir = folder_of(&[("one", &long(memory / 4)), ("two", &long(memory / 4))]);
     let sort = Compiled(Sort::new(vec![b"x".to_vec()]));
-    check(&sort, folder.path(), 1 << 30, 2, memory as u64);
-    check(&Compiled(Collect), folder.path(), 1 << 30, 2, memory as u64);
-    check(&Compiled(WordCount), folder.path(), 1 << 30, 2, memory as u64 * 2);
-    let folder = folder_of(&[("one", &long(memory / 4 + 1))]);
-    let error = run(&sort, folder.path(), 1 << 30, 2, memory as u64).err().unwrap();
+    check(&sort, dir.path(), 1 << 30, 2, memory as u64);
+    check(&Compiled(Collect), dir.path(), 1 << 30, 2, memory as u64);
+    check(&Compiled(WordCount), dir.path(), 1 << 30, 2, memory as u64 * 2);
+    let dir = folder_of(&[("one", &long(memory / 4 + 1))]);
+    let error = run(&sort, dir.path(), 1 << 30, 2, memory as u64).err().unwrap();
     assert!(matches!(error, TaskError::RecordTooLarge { .. }), "{error}");
 }
 
 #[test]
-fn failing_user_code_names_the_record() {
-    for (word, message) in [("refuse", "refused"), ("panic", "told to")] {
+fn user_error_names_record() {
+    for (word, message) in [("refuse", "refused"), ("panic", "test panic")] {
         let bytes = format!("fine\nfine too\n{word}\nfine\n");
-        let folder = folder_of(&[("one", bytes.as_bytes())]);
-        let error = run(&Compiled(Collect), folder.path(), 1 << 30, 2, 1 << 20).err().unwrap();
-        let TaskError::User { message: found, place: Some(place), suspects: Some(suspects) } =
+        let dir = folder_of(&[("one", bytes.as_bytes())]);
+        let error = run(&Compiled(Collect), dir.path(), 1 << 30, 2, 1 << 20).err().unwrap();
+        let TaskError::User { message: actual, place: Some(place), suspects: Some(suspects) } =
             &error
         else {
             panic!("{error}")
         };
-        assert_eq!((found.as_str(), place.offset, suspects.clone()), (message, 14, 2..3));
+        assert_eq!((actual.as_str(), place.offset, suspects.clone()), (message, 14, 2..3));
         assert!(place.file.ends_with("one"));
     }
 }
@@ -304,8 +305,8 @@ impl Mapper for JoinMapper {
 struct Joiner;
 
 impl Combiner for Joiner {
-    fn fold(&mut self, _key: &[u8], held: &mut Held<'_>, value: &[u8]) {
-        held.append(value);
+    fn fold(&mut self, _key: &[u8], accumulator: &mut Held<'_>, value: &[u8]) {
+        accumulator.append(value);
     }
 }
 
@@ -349,10 +350,10 @@ impl Job for Join {
 }
 
 #[test]
-fn values_that_grow_in_the_combiner_are_not_lost_and_not_counted_twice() {
-    let folder = folder_of(&[("one", &text(100, 200_000, 4))]);
-    let done = check(&Compiled(Join), folder.path(), 1 << 30, 2, 300_000);
-    assert!(done.maps[0].spills > 0, "{:?}", done.maps);
+fn growing_accumulators_are_counted_once() {
+    let dir = folder_of(&[("one", &text(100, 200_000, 4))]);
+    let result = check(&Compiled(Join), dir.path(), 1 << 30, 2, 300_000);
+    assert!(result.maps[0].spills > 0, "{:?}", result.maps);
 }
 
 /// A monitor that always cancels.
@@ -367,10 +368,10 @@ impl Monitor for Cancelled {
 }
 
 #[test]
-fn a_cancelled_attempt_leaves_nothing() {
-    let folder = folder_of(&[("one", b"a b\n")]);
+fn cancelled_attempt_leaves_no_files() {
+    let dir = folder_of(&[("one", b"a b\n")]);
     let work = tempfile::tempdir().unwrap();
-    let tasks = plan(&list(&[folder.path().to_str().unwrap()]).unwrap(), 1000);
+    let tasks = plan(&list(&[dir.path().to_str().unwrap()]).unwrap(), 1000);
     let attempt = Attempt {
         job: 1,
         attempt: 1,
@@ -396,9 +397,9 @@ impl Monitor for ProgressRecorder {
         self.advanced.fetch_add(amount, Relaxed);
     }
 
-    fn expect(&self, more: u64) {
+    fn expect(&self, remaining: u64) {
         self.advanced.store(0, Relaxed);
-        self.expected.store(more, Relaxed);
+        self.expected.store(remaining, Relaxed);
     }
 
     fn is_cancelled(&self) -> bool {
@@ -408,11 +409,11 @@ impl Monitor for ProgressRecorder {
 
 /// Progress must also be right when runs do not fit in memory and need intermediate merges.
 #[test]
-fn a_reduce_says_how_much_there_is_to_do_and_how_far_it_is() {
+fn reduce_reports_progress() {
     let lines: String = (0..30_000).map(|n| format!("{}{n}\n", ["a", "b", "c"][n % 3])).collect();
-    let folder = folder_of(&[("one", lines.as_bytes())]);
+    let dir = folder_of(&[("one", lines.as_bytes())]);
     let work = tempfile::tempdir().unwrap();
-    let tasks = plan(&list(&[folder.path().to_str().unwrap()]).unwrap(), 20_000);
+    let tasks = plan(&list(&[dir.path().to_str().unwrap()]).unwrap(), 20_000);
     let attempt = Attempt {
         job: 1,
         attempt: 1,
@@ -425,19 +426,19 @@ fn a_reduce_says_how_much_there_is_to_do_and_how_far_it_is() {
     let map = |task: &MapTask| program.map(task, &attempt, &Unwatched).unwrap().file;
     let fetch = LocalFetch::new(tasks.iter().map(map).collect());
     let task = ReduceTask { number: 0, maps: tasks.len() as u32 };
-    let onlooker = ProgressRecorder::default();
-    let figures = program.reduce(task, &fetch, &attempt, &onlooker).unwrap().figures;
-    let (advanced, expected) = (onlooker.advanced.load(Relaxed), onlooker.expected.load(Relaxed));
-    assert!(figures.records == 30_000 && figures.spilled_bytes > 0, "{figures:?}");
-    assert_eq!(expected, figures.records);
+    let recorder = ProgressRecorder::default();
+    let stats = program.reduce(task, &fetch, &attempt, &recorder).unwrap().figures;
+    let (advanced, expected) = (recorder.advanced.load(Relaxed), recorder.expected.load(Relaxed));
+    assert!(stats.records == 30_000 && stats.spilled_bytes > 0, "{stats:?}");
+    assert_eq!(expected, stats.records);
     assert!(advanced <= expected && advanced + 5000 > expected, "{advanced} of {expected}");
 }
 
 #[test]
-fn damaged_map_output_is_blamed_on_its_map() {
-    let folder = folder_of(&[("one", &text(500, 500, 5))]);
+fn corrupt_output_is_blamed_on_its_map() {
+    let dir = folder_of(&[("one", &text(500, 500, 5))]);
     let work = tempfile::tempdir().unwrap();
-    let tasks = plan(&list(&[folder.path().to_str().unwrap()]).unwrap(), 2000);
+    let tasks = plan(&list(&[dir.path().to_str().unwrap()]).unwrap(), 2000);
     let attempt = Attempt {
         job: 1,
         attempt: 1,
@@ -455,19 +456,19 @@ fn damaged_map_output_is_blamed_on_its_map() {
     let task = ReduceTask { number: 0, maps: tasks.len() as u32 };
     let error = program.reduce(task, &LocalFetch::new(paths), &attempt, &Unwatched).unwrap_err();
     assert_eq!(error.lost_map(), Some(2), "{error}");
-    let left: BTreeMap<String, ()> = fs::read_dir(work.path())
+    let leftovers: BTreeMap<String, ()> = fs::read_dir(work.path())
         .unwrap()
         .map(|entry| (entry.unwrap().file_name().into_string().unwrap(), ()))
         .filter(|(name, ())| !name.starts_with("map-"))
         .collect();
-    assert!(left.is_empty(), "{left:?}");
+    assert!(leftovers.is_empty(), "{leftovers:?}");
 }
 
 #[test]
-fn bad_records_are_skipped_and_written_down() {
-    let folder = folder_of(&[("one", b"apple\nrefuse\nbanana\npanic\n"), ("two", b"avocado\n")]);
+fn bad_records_are_skipped_and_saved() {
+    let dir = folder_of(&[("one", b"apple\nrefuse\nbanana\npanic\n"), ("two", b"avocado\n")]);
     let work = tempfile::tempdir().unwrap();
-    let tasks = plan(&list(&[folder.path().to_str().unwrap()]).unwrap(), 1000);
+    let tasks = plan(&list(&[dir.path().to_str().unwrap()]).unwrap(), 1000);
     let program = Compiled(Collect);
     let mut attempt = Attempt {
         job: 1,

@@ -23,7 +23,7 @@ impl Random {
 const WORDS: usize = 20_000;
 
 /// Writes as many lines as fit in `bytes`. Each call to `line` appends one line with its newline.
-fn lines(bytes: u64, to: &mut dyn Write, mut line: impl FnMut(&mut Vec<u8>)) -> io::Result<u64> {
+fn lines(bytes: u64, out: &mut dyn Write, mut line: impl FnMut(&mut Vec<u8>)) -> io::Result<u64> {
     let mut buffer = Vec::with_capacity(300 * 1024);
     let mut written = 0;
     loop {
@@ -31,11 +31,11 @@ fn lines(bytes: u64, to: &mut dyn Write, mut line: impl FnMut(&mut Vec<u8>)) -> 
         line(&mut buffer);
         if written + buffer.len() as u64 > bytes {
             buffer.truncate(before);
-            to.write_all(&buffer)?;
+            out.write_all(&buffer)?;
             return Ok(written + buffer.len() as u64);
         }
         if buffer.len() >= 256 * 1024 {
-            to.write_all(&buffer)?;
+            out.write_all(&buffer)?;
             written += buffer.len() as u64;
             buffer.clear();
         }
@@ -46,24 +46,24 @@ fn lines(bytes: u64, to: &mut dyn Write, mut line: impl FnMut(&mut Vec<u8>)) -> 
 /// frequency of the word with rank r is roughly proportional to 1/r.
 ///
 /// # Errors
-/// Propagates errors from `to`.
-pub fn text(bytes: u64, seed: u64, to: &mut dyn Write) -> io::Result<u64> {
+/// Propagates errors from `out`.
+pub fn text(bytes: u64, seed: u64, out: &mut dyn Write) -> io::Result<u64> {
     let mut random = Random(SplitMix64::new(seed));
     let words: Vec<Vec<u8>> = (0..WORDS).map(|rank| word(rank, &mut random)).collect();
     let mut total = 0.0;
-    let sums: Vec<f64> = (0..WORDS)
+    let cumulative: Vec<f64> = (0..WORDS)
         .map(|rank| {
             total += 1.0 / (rank + 1) as f64;
             total
         })
         .collect();
-    lines(bytes, to, |line| {
-        for at in 0..6 + random.below(9) {
-            if at > 0 {
+    lines(bytes, out, |line| {
+        for index in 0..6 + random.below(9) {
+            if index > 0 {
                 line.extend_from_slice(if random.below(12) == 0 { b", " } else { b" " });
             }
             let point = (random.next() >> 11) as f64 / (1_u64 << 53) as f64 * total;
-            let rank = sums.partition_point(|sum| *sum <= point);
+            let rank = cumulative.partition_point(|sum| *sum <= point);
             line.extend_from_slice(words.get(rank).map_or(b"x", Vec::as_slice));
         }
         line.push(b'\n');
@@ -82,19 +82,21 @@ fn word(rank: usize, random: &mut Random) -> Vec<u8> {
     word
 }
 
-/// Writes about `bytes` of lines drawn uniformly from `from`, and returns the number of bytes
-/// written. Writes nothing if `from` is empty.
+/// Writes about `bytes` of lines drawn uniformly from `source`, and returns the number of bytes
+/// written. Writes nothing if `source` is empty.
 ///
 /// # Errors
-/// Propagates errors from `to`.
-pub fn text_of_lines(bytes: u64, seed: u64, from: &[u8], to: &mut dyn Write) -> io::Result<u64> {
-    let all: Vec<&[u8]> = from.split_inclusive(|byte| *byte == b'\n').collect();
-    if all.is_empty() {
+/// Propagates errors from `out`.
+pub fn text_of_lines(bytes: u64, seed: u64, source: &[u8], out: &mut dyn Write) -> io::Result<u64> {
+    let source_lines: Vec<&[u8]> = source.split_inclusive(|byte| *byte == b'\n').collect();
+    if source_lines.is_empty() {
         return Ok(0);
     }
     let mut random = Random(SplitMix64::new(seed));
-    lines(bytes, to, |line| {
-        line.extend_from_slice(all.get(random.below(all.len())).copied().unwrap_or_default());
+    lines(bytes, out, |line| {
+        line.extend_from_slice(
+            source_lines.get(random.below(source_lines.len())).copied().unwrap_or_default(),
+        );
         if !line.ends_with(b"\n") {
             line.push(b'\n');
         }
@@ -108,14 +110,14 @@ pub const RECORD_BYTES: u64 = 100;
 /// the number of bytes written.
 ///
 /// # Errors
-/// Propagates errors from `to`.
-pub fn records(bytes: u64, seed: u64, to: &mut dyn Write) -> io::Result<u64> {
+/// Propagates errors from `out`.
+pub fn records(bytes: u64, seed: u64, out: &mut dyn Write) -> io::Result<u64> {
     const ALPHABET: &[u8; 64] = b"+0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ_abcdefghijklmnopqrstuvwxyz";
     let mut random = Random(SplitMix64::new(seed));
     let mut number = 0_u64;
-    lines(bytes, to, |line| {
+    lines(bytes, out, |line| {
         let key = random.next();
-        line.extend((0..10).map(|at| ALPHABET[(key >> (6 * at)) as usize % 64]));
+        line.extend((0..10).map(|index| ALPHABET[(key >> (6 * index)) as usize % 64]));
         // Writing to a `Vec` cannot fail.
         let _ = write!(line, " {number:016x} ");
         let letter = ALPHABET[(key >> 58) as usize % 64];
@@ -132,21 +134,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_seed_gives_the_same_bytes() {
-        let make = |seed| {
+    fn same_seed_gives_same_bytes() {
+        let generate = |seed| {
             let mut bytes = Vec::new();
             let written = text(100_000, seed, &mut bytes).unwrap();
             assert_eq!(written, bytes.len() as u64);
             bytes
         };
-        assert_eq!(make(1), make(1));
-        assert_ne!(make(1), make(2));
-        let bytes = make(1);
+        assert_eq!(generate(1), generate(1));
+        assert_ne!(generate(1), generate(2));
+        let bytes = generate(1);
         assert!(bytes.len() > 99_000 && bytes.ends_with(b"\n"));
     }
 
     #[test]
-    fn the_most_frequent_word_is_as_frequent_as_in_books() {
+    fn word_frequencies_follow_zipf() {
         let mut bytes = Vec::new();
         text(1_000_000, 3, &mut bytes).unwrap();
         let mut counts: BTreeMap<&[u8], u64> = BTreeMap::new();
@@ -155,13 +157,13 @@ mod tests {
             *counts.entry(word).or_default() += 1;
         }
         let total: u64 = counts.values().sum();
-        let most = counts.values().max().unwrap();
-        assert!((total / 20..total / 5).contains(most), "{most} of {total}");
+        let max_count = counts.values().max().unwrap();
+        assert!((total / 20..total / 5).contains(max_count), "{max_count} of {total}");
         assert!(counts.len() > 8000, "{}", counts.len());
     }
 
     #[test]
-    fn records_have_a_hundred_bytes() {
+    fn records_are_100_bytes() {
         let mut bytes = Vec::new();
         assert_eq!(records(10_050, 1, &mut bytes).unwrap(), 10_000);
         assert!(bytes.chunks(100).all(|record| record.ends_with(b"\n")));
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_a_text_are_drawn_whole() {
+    fn samples_whole_lines() {
         let mut bytes = Vec::new();
         text_of_lines(1000, 1, b"one\ntwo\nthree", &mut bytes).unwrap();
         let text = String::from_utf8(bytes).unwrap();

@@ -18,18 +18,18 @@ use std::sync::OnceLock;
 use icu_normalizer::ComposingNormalizerBorrowed;
 use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
 
-/// Calls `word` for each word in `text`, passing a slice that starts with the word, and the word's
-/// length in bytes.
+/// Calls `on_word` for each word in `text`, passing a slice that starts with the word, and the
+/// word's length in bytes.
 #[inline]
-pub fn words(text: &[u8], mut word: impl FnMut(&[u8], usize)) {
-    let mut at = 0;
+pub fn words(text: &[u8], mut on_word: impl FnMut(&[u8], usize)) {
+    let mut offset = 0;
     // The start of a word that continues from the previous block.
     let mut word_start: Option<usize> = None;
-    while let Some(block) = text.get(at..).and_then(|rest| rest.first_chunk::<BLOCK>()) {
+    while let Some(block) = text.get(offset..).and_then(|rest| rest.first_chunk::<BLOCK>()) {
         let (letters, ascii) = classify(block);
         if !ascii {
-            let from = word_start.take().unwrap_or(at);
-            at = scan_unicode(text, from, at + BLOCK, &mut word);
+            let from = word_start.take().unwrap_or(offset);
+            offset = scan_unicode(text, from, offset + BLOCK, &mut on_word);
             continue;
         }
         // Bit `i` of `before` is set if byte `i - 1` is a letter. Words start and end where the two
@@ -40,27 +40,27 @@ pub fn words(text: &[u8], mut word: impl FnMut(&[u8], usize)) {
         if let Some(start) = word_start {
             if ends == 0 {
                 // The word spans the entire block.
-                at += BLOCK;
+                offset += BLOCK;
                 continue;
             }
-            emit_word(text, start, at + ends.trailing_zeros() as usize, &mut word);
+            emit_word(text, start, offset + ends.trailing_zeros() as usize, &mut on_word);
             ends &= ends - 1;
         }
         while ends != 0 {
             let start = starts.trailing_zeros() as usize;
             starts &= starts - 1;
-            emit_word(text, at + start, at + ends.trailing_zeros() as usize, &mut word);
+            emit_word(text, offset + start, offset + ends.trailing_zeros() as usize, &mut on_word);
             ends &= ends - 1;
         }
-        word_start = (starts != 0).then(|| at + starts.trailing_zeros() as usize);
-        at += BLOCK;
+        word_start = (starts != 0).then(|| offset + starts.trailing_zeros() as usize);
+        offset += BLOCK;
     }
-    scan_unicode(text, word_start.unwrap_or(at), text.len(), &mut word);
+    scan_unicode(text, word_start.unwrap_or(offset), text.len(), &mut on_word);
 }
 
 #[inline(always)]
-fn emit_word(text: &[u8], start: usize, end: usize, word: &mut impl FnMut(&[u8], usize)) {
-    word(text.get(start..).unwrap_or_default(), end - start);
+fn emit_word(text: &[u8], start: usize, end: usize, on_word: &mut impl FnMut(&[u8], usize)) {
+    on_word(text.get(start..).unwrap_or_default(), end - start);
 }
 
 const BLOCK: usize = 64;
@@ -76,15 +76,15 @@ fn classify(block: &[u8; BLOCK]) -> (u64, bool) {
     /// A multiplier that gathers the low bit of each byte into the top byte.
     const GATHER: u64 = 0x0102_0408_1020_4080;
     let (mut letters, mut high) = (0, 0);
-    let (eights, _) = block.as_chunks::<8>();
-    for (at, eight) in eights.iter().enumerate() {
-        let bytes = u64::from_le_bytes(*eight);
+    let (chunks, _) = block.as_chunks::<8>();
+    for (index, chunk) in chunks.iter().enumerate() {
+        let bytes = u64::from_le_bytes(*chunk);
         high |= bytes;
         let lower = bytes | (0x20 * EACH);
         let from_a = lower.wrapping_add((0x80 - b'a' as u64) * EACH);
         let beyond_z = lower.wrapping_add((0x7f - b'z' as u64) * EACH);
         let marks = (from_a & !beyond_z & HIGH) >> 7;
-        letters |= (marks.wrapping_mul(GATHER) >> 56) << (8 * at);
+        letters |= (marks.wrapping_mul(GATHER) >> 56) << (8 * index);
     }
     (letters, high & HIGH == 0)
 }
@@ -95,39 +95,40 @@ fn scan_unicode(
     text: &[u8],
     from: usize,
     until: usize,
-    word: &mut impl FnMut(&[u8], usize),
+    on_word: &mut impl FnMut(&[u8], usize),
 ) -> usize {
-    let mut at = from;
+    let mut offset = from;
     let mut start = None;
     let mut needs_nfc = false;
     let mut end = |start: usize, end: usize, needs_nfc: bool| {
-        let found = text.get(start..end).and_then(|found| std::str::from_utf8(found).ok());
-        match found.filter(|_| needs_nfc).map(composed) {
-            Some(Cow::Owned(composed)) => word(composed.as_bytes(), composed.len()),
-            _ => emit_word(text, start, end, word),
+        let word_text =
+            text.get(start..end).and_then(|word_text| std::str::from_utf8(word_text).ok());
+        match word_text.filter(|_| needs_nfc).map(composed) {
+            Some(Cow::Owned(composed)) => on_word(composed.as_bytes(), composed.len()),
+            _ => emit_word(text, start, end, on_word),
         }
     };
-    while let Some(rest) = text.get(at..).filter(|rest| !rest.is_empty()) {
-        if start.is_none() && at >= until {
-            return at;
+    while let Some(rest) = text.get(offset..).filter(|rest| !rest.is_empty()) {
+        if start.is_none() && offset >= until {
+            return offset;
         }
-        let (kind, length) = first(rest);
-        match kind {
+        let (class, length) = first(rest);
+        match class {
             CharClass::Letter => {
-                start.get_or_insert(at);
+                start.get_or_insert(offset);
             }
             CharClass::Mark if start.is_some() => needs_nfc = true,
             CharClass::Rare => {
-                start.get_or_insert(at);
+                start.get_or_insert(offset);
                 needs_nfc = true;
             }
             _ => {
                 if let Some(start) = start.take() {
-                    end(start, at, std::mem::take(&mut needs_nfc));
+                    end(start, offset, std::mem::take(&mut needs_nfc));
                 }
             }
         }
-        at += length;
+        offset += length;
     }
     if let Some(start) = start {
         end(start, text.len(), needs_nfc);
@@ -168,7 +169,7 @@ fn first(text: &[u8]) -> (CharClass, usize) {
         _ => return (CharClass::Other, 1),
     };
     let decoded = text.get(..length).and_then(|bytes| std::str::from_utf8(bytes).ok());
-    let kind = match decoded.and_then(|text| text.chars().next()) {
+    let class = match decoded.and_then(|text| text.chars().next()) {
         Some(character) if is_letter(character) => match character {
             '\u{374}' | '\u{900}'..='\u{2fff}' | '\u{f900}'.. => CharClass::Rare,
             _ => CharClass::Letter,
@@ -177,7 +178,7 @@ fn first(text: &[u8]) -> (CharClass, usize) {
         Some(_) => CharClass::Other,
         None => return (CharClass::Other, 1),
     };
-    (kind, length)
+    (class, length)
 }
 
 /// Returns whether `character` is in general category M: Mn, Mc or Me.
@@ -207,8 +208,8 @@ fn bmp_letters() -> &'static [u64; 1024] {
         let mut bits = Box::new([0_u64; 1024]);
         for character in ('\0'..='\u{ffff}').filter(|character| in_letter_table(*character)) {
             let number = character as usize;
-            if let Some(place) = bits.get_mut(number / 64) {
-                *place |= 1 << (number % 64);
+            if let Some(slot) = bits.get_mut(number / 64) {
+                *slot |= 1 << (number % 64);
             }
         }
         bits
@@ -222,9 +223,9 @@ mod tests {
     use super::*;
 
     fn found(text: &[u8]) -> Vec<Vec<u8>> {
-        let mut found = Vec::new();
-        words(text, |window, length| found.push(window[..length].to_vec()));
-        found
+        let mut tokens = Vec::new();
+        words(text, |window, length| tokens.push(window[..length].to_vec()));
+        tokens
     }
 
     /// A reference tokenizer, built on the standard library's UTF-8 validation and the Unicode
@@ -240,11 +241,11 @@ mod tests {
         words.map(|word| composed(&word).as_bytes().to_vec()).collect()
     }
 
-    fn check(text: &[u8], expect: &[&str]) {
-        let found = found(text);
-        let found: Vec<String> =
-            found.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();
-        assert_eq!(found, expect);
+    fn check(text: &[u8], expected: &[&str]) {
+        let tokens = found(text);
+        let tokens: Vec<String> =
+            tokens.into_iter().map(|word| String::from_utf8(word).unwrap()).collect();
+        assert_eq!(tokens, expected);
     }
 
     #[test]
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_belong_to_their_letters() {
+    fn marks_attach_to_letters() {
         check("हिन्दी ภาษาไทยที่นี่".as_bytes(), &["हिन्दी", "ภาษาไทยที่นี่"]);
         // Decomposed and precomposed spellings yield the same words.
         check("Ko\u{308}ln \u{1112}\u{1161}\u{11ab}".as_bytes(), &["Köln", "한"]);
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_bytes_separate() {
+    fn invalid_bytes_separate_words() {
         check(b"ab\xffcd\xc3", &["ab", "cd"]);
         check(b"\xe2\x82A\xed\xa0\x80b\xf0\x9f\x98", &["A", "b"]);
         check(b"a\0b\r\nc", &["a", "b", "c"]);
@@ -282,15 +283,15 @@ mod tests {
         check(format!("a {long} b").as_bytes(), &["a", &long, "b"]);
         for before in 0..130 {
             let text = format!("{}abcdef{}", " ".repeat(before), "é ".repeat(40));
-            let expect: Vec<&str> =
+            let expected: Vec<&str> =
                 ["abcdefé"].into_iter().chain(std::iter::repeat_n("é", 39)).collect();
-            check(text.as_bytes(), &expect);
+            check(text.as_bytes(), &expected);
         }
     }
 
     proptest! {
         #[test]
-        fn any_text_has_the_words_of_the_definition(
+        fn text_matches_reference_tokenizer(
             pieces in prop::collection::vec(
                 prop::sample::select(vec![
                     &b"a"[..], b"bc", b" ", b"\n", b"wordword", b"\xc3\xa9", b"\xd0\xbf", b"\xff",
@@ -304,7 +305,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_have_the_words_of_the_definition(text: Vec<u8>) {
+        fn arbitrary_bytes_match_reference_tokenizer(text: Vec<u8>) {
             prop_assert_eq!(found(&text), expected(&text));
         }
     }

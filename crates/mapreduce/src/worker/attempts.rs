@@ -29,47 +29,48 @@ const GROUP: &str = "kontiki";
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs an attempt, reports its result and frees its slot.
-pub(super) async fn run(shared: Arc<Shared>, assignment: Assignment, watch: Arc<AttemptMonitor>) {
-    let of = assignment.attempt;
-    let ended = attempt(&shared, &assignment, &watch).await;
-    match ended {
+pub(super) async fn run(shared: Arc<Shared>, assignment: Assignment, monitor: Arc<AttemptMonitor>) {
+    let id = assignment.attempt;
+    let result = attempt(&shared, &assignment, &monitor).await;
+    match result {
         Ok(()) => {}
         // The coordinator no longer needs a report.
-        Err(TaskError::Cancelled) => shared.drop_output(&of),
+        Err(TaskError::Cancelled) => shared.drop_output(&id),
         Err(error) => {
-            let locations = shared.locations(of.job);
+            let locations = shared.locations(id.job);
             let report = Report::Failed(failure(&error, &locations));
-            tracing::warn!(attempt = %of.attempt, task = %of.task, error = %chain(&error), "attempt failed");
-            verdict(&shared, of, &report, &watch).await;
+            let (attempt, task, error) = (id.attempt, id.task, chain(&error));
+            tracing::warn!(%attempt, %task, %error, "attempt failed");
+            verdict(&shared, id, &report, &monitor).await;
         }
     }
-    shared.tracker.end(&of);
+    shared.tracker.end(&id);
     shared.slot_freed.notify_one();
 }
 
 async fn attempt(
     shared: &Arc<Shared>,
     assignment: &Assignment,
-    watch: &Arc<AttemptMonitor>,
+    monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
-    let of = assignment.attempt;
-    let job = shared.job(of.job).await?;
-    match (of.task.phase, &assignment.work) {
-        (Phase::Map, Work::Run) => map(shared, &job, assignment, watch).await,
+    let id = assignment.attempt;
+    let job = shared.job(id.job).await?;
+    match (id.task.phase, &assignment.work) {
+        (Phase::Map, Work::Run) => map(shared, &job, assignment, monitor).await,
         (Phase::Map, Work::Probe(records)) => {
-            probe(shared, &job, assignment, records.clone(), watch).await
+            probe(shared, &job, assignment, records.clone(), monitor).await
         }
-        (Phase::Reduce, _) => reduce(shared, &job, assignment, watch).await,
+        (Phase::Reduce, _) => reduce(shared, &job, assignment, monitor).await,
     }
 }
 
-fn attempt_of(shared: &Shared, job: &WorkerJob, assignment: &Assignment, folder: &Path) -> Attempt {
+fn attempt_of(shared: &Shared, job: &WorkerJob, assignment: &Assignment, dir: &Path) -> Attempt {
     Attempt {
         job: assignment.attempt.job.0,
         attempt: assignment.attempt.attempt.0,
         reduces: job.description.reduces,
         memory_bytes: shared.memory_bytes,
-        folder: folder.to_path_buf(),
+        folder: dir.to_path_buf(),
         skip: assignment.skip.clone(),
     }
 }
@@ -85,8 +86,8 @@ impl Monitor for InputMonitor<'_> {
         self.watch.advanced(amount);
     }
 
-    fn expect(&self, more: u64) {
-        self.watch.expect(more);
+    fn expect(&self, remaining: u64) {
+        self.watch.expect(remaining);
     }
 
     fn input_files(&self) -> Option<&InputFiles> {
@@ -111,22 +112,22 @@ async fn probe(
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
     records: Range<u64>,
-    watch: &Arc<AttemptMonitor>,
+    monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
-    let of = assignment.attempt;
-    let folder = shared.folder.job(of.job);
-    let attempt = attempt_of(shared, job, assignment, &folder);
-    let (watched, job) = (Arc::clone(watch), Arc::clone(job));
-    let probed = on_thread(of, move || {
-        let failed = |source| TaskError::files("make", &folder, source);
-        std::fs::create_dir_all(&folder).map_err(failed)?;
-        let task = job.description.maps.get(of.task.number as usize);
+    let id = assignment.attempt;
+    let dir = shared.folder.job(id.job);
+    let attempt = attempt_of(shared, job, assignment, &dir);
+    let (thread_monitor, job) = (Arc::clone(monitor), Arc::clone(job));
+    let result = on_thread(id, move || {
+        let failed = |source| TaskError::files("create", &dir, source);
+        std::fs::create_dir_all(&dir).map_err(failed)?;
+        let task = job.description.maps.get(id.task.number as usize);
         let task = task.ok_or(TaskError::Cancelled)?;
-        let reading = InputMonitor { watch: &watched, files: &job.files };
-        job.program.probe(task, records, &attempt, &reading)
+        let input_monitor = InputMonitor { watch: &thread_monitor, files: &job.files };
+        job.program.probe(task, records, &attempt, &input_monitor)
     });
-    probed.await?;
-    verdict(shared, of, &Report::ProbePassed, watch).await;
+    result.await?;
+    verdict(shared, id, &Report::ProbePassed, monitor).await;
     Ok(())
 }
 
@@ -134,22 +135,22 @@ async fn map(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
-    watch: &Arc<AttemptMonitor>,
+    monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
-    let of = assignment.attempt;
+    let id = assignment.attempt;
     if job.description.reduces == 0 {
-        return map_to_output(shared, job, assignment, watch).await;
+        return map_to_output(shared, job, assignment, monitor).await;
     }
     let (output, counters) =
-        run_map(shared, job, assignment, watch, shared.folder.job(of.job)).await?;
-    let (worker, finished) = (Arc::clone(shared), counters.clone());
-    let marked = blocking(move || worker.folder.finish(&of, &finished)).await;
-    marked.map_err(|source| TaskError::files("write", &output.file, source))?;
-    shared.tracker.hold(of, counters.clone());
-    match verdict(shared, of, &Report::MapDone(counters), watch).await {
+        run_map(shared, job, assignment, monitor, shared.folder.job(id.job)).await?;
+    let (worker, final_counters) = (Arc::clone(shared), counters.clone());
+    let result = blocking(move || worker.folder.finish(&id, &final_counters)).await;
+    result.map_err(|source| TaskError::files("write", &output.file, source))?;
+    shared.tracker.hold(id, counters.clone());
+    match verdict(shared, id, &Report::MapDone(counters), monitor).await {
         Some(Verdict::Accepted) => {
             if let Some(skipped) = output.skipped {
-                publish_skipped(job, skipped, of.task.number).await;
+                publish_skipped(job, skipped, id.task.number).await;
             }
             Ok(())
         }
@@ -162,38 +163,38 @@ async fn map_to_output(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
-    watch: &Arc<AttemptMonitor>,
+    monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
-    let of = assignment.attempt;
-    let folder = staging_directory(shared, job, &of);
-    let (output, counters) = run_map(shared, job, assignment, watch, folder).await?;
-    commit_output(shared, job, of, &output.file, counters, watch).await?;
+    let id = assignment.attempt;
+    let dir = staging_directory(shared, job, &id);
+    let (output, counters) = run_map(shared, job, assignment, monitor, dir).await?;
+    commit_output(shared, job, id, &output.file, counters, monitor).await?;
     if let Some(skipped) = output.skipped {
-        publish_skipped(job, skipped, of.task.number).await;
+        publish_skipped(job, skipped, id.task.number).await;
     }
     Ok(())
 }
 
-/// Runs the map function with its files in `folder`. Returns its output, and its user and built-in
+/// Runs the map function with its files in `dir`. Returns its output, and its user and built-in
 /// counters.
 async fn run_map(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
-    watch: &Arc<AttemptMonitor>,
-    folder: PathBuf,
+    monitor: &Arc<AttemptMonitor>,
+    dir: PathBuf,
 ) -> Result<(MapOutput, Counters), TaskError> {
-    let of = assignment.attempt;
-    let attempt = attempt_of(shared, job, assignment, &folder);
-    let (watched, running) = (Arc::clone(watch), Arc::clone(job));
-    let output = on_thread(of, move || {
-        let failed = |source| TaskError::files("make", &folder, source);
-        running.description.make_work(&folder).map_err(failed)?;
-        let task = running.description.maps.get(of.task.number as usize);
+    let id = assignment.attempt;
+    let attempt = attempt_of(shared, job, assignment, &dir);
+    let (thread_monitor, thread_job) = (Arc::clone(monitor), Arc::clone(job));
+    let output = on_thread(id, move || {
+        let failed = |source| TaskError::files("create", &dir, source);
+        thread_job.description.make_work(&dir).map_err(failed)?;
+        let task = thread_job.description.maps.get(id.task.number as usize);
         let task = task.ok_or(TaskError::Cancelled)?;
-        watched.expect(task.bytes());
-        let reading = InputMonitor { watch: &watched, files: &running.files };
-        running.program.map(task, &attempt, &reading)
+        thread_monitor.expect(task.bytes());
+        let input_monitor = InputMonitor { watch: &thread_monitor, files: &thread_job.files };
+        thread_job.program.map(task, &attempt, &input_monitor)
     });
     let output = output.await?;
     let counters = counted(&output.counters, &map_figures(&output.figures));
@@ -203,18 +204,18 @@ async fn run_map(
 /// Copies the file of skipped records to the job's output destination.
 async fn publish_skipped(job: &Arc<WorkerJob>, file: PathBuf, map: u32) {
     let job = Arc::clone(job);
-    let shown =
+    let result =
         run_blocking(move || job.description.destination()?.add(&file, &format!("skipped-{map}")));
-    if let Ok(Err(error)) = shown.await {
+    if let Ok(Err(error)) = result.await {
         tracing::warn!(%error, map, "cannot write skipped records to the output");
     }
 }
 
 /// Returns the staging directory for uncommitted output.
-fn staging_directory(shared: &Shared, job: &WorkerJob, of: &AttemptRef) -> PathBuf {
+fn staging_directory(shared: &Shared, job: &WorkerJob, id: &AttemptRef) -> PathBuf {
     match job.description.work() {
         Some(work) => work.join(shared.tracker.worker.to_string()),
-        None => shared.folder.job(of.job),
+        None => shared.folder.job(id.job),
     }
 }
 
@@ -222,42 +223,42 @@ async fn reduce(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
     assignment: &Assignment,
-    watch: &Arc<AttemptMonitor>,
+    monitor: &Arc<AttemptMonitor>,
 ) -> Result<(), TaskError> {
-    let of = assignment.attempt;
-    let locations = shared.fetch_locations(of.job, assignment.outputs, watch).await?;
+    let id = assignment.attempt;
+    let locations = shared.fetch_locations(id.job, assignment.outputs, monitor).await?;
     let maps = job.description.maps.len() as u32;
-    let task = ReduceTask { number: of.task.number, maps };
-    let folder = staging_directory(shared, job, &of);
-    let attempt = attempt_of(shared, job, assignment, &folder);
-    let fetch = Outputs::new(Arc::clone(shared), of.job, maps, locations, Handle::current());
-    let (watched, running) = (Arc::clone(watch), Arc::clone(job));
-    let output = on_thread(of, move || {
-        let failed = |source| TaskError::files("make", &folder, source);
-        running.description.make_work(&folder).map_err(failed)?;
-        running.program.reduce(task, &fetch, &attempt, &*watched)
+    let task = ReduceTask { number: id.task.number, maps };
+    let dir = staging_directory(shared, job, &id);
+    let attempt = attempt_of(shared, job, assignment, &dir);
+    let fetch = Outputs::new(Arc::clone(shared), id.job, maps, locations, Handle::current());
+    let (thread_monitor, thread_job) = (Arc::clone(monitor), Arc::clone(job));
+    let output = on_thread(id, move || {
+        let failed = |source| TaskError::files("create", &dir, source);
+        thread_job.description.make_work(&dir).map_err(failed)?;
+        thread_job.program.reduce(task, &fetch, &attempt, &*thread_monitor)
     });
     let output = output.await?;
     let counters = counted(&output.counters, &reduce_figures(&output.figures));
-    commit_output(shared, job, of, &output.file, counters, watch).await
+    commit_output(shared, job, id, &output.file, counters, monitor).await
 }
 
 /// Commits an output file, or removes it if the commit fails.
 async fn commit_output(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
-    of: AttemptRef,
+    id: AttemptRef,
     file: &Path,
     counters: Counters,
-    watch: &AttemptMonitor,
+    monitor: &AttemptMonitor,
 ) -> Result<(), TaskError> {
-    let placed = commit_with_grant(shared, job, of, file, counters, watch).await;
-    if placed.is_err() {
+    let result = commit_with_grant(shared, job, id, file, counters, monitor).await;
+    if result.is_err() {
         let file = file.to_path_buf();
         // Best effort: a file with a temporary name is never mistaken for output.
         let _ = blocking(move || std::fs::remove_file(file)).await;
     }
-    placed
+    result
 }
 
 /// Runs the output commit protocol: prepares the output, requests the grant, commits, and reports
@@ -265,21 +266,21 @@ async fn commit_output(
 async fn commit_with_grant(
     shared: &Arc<Shared>,
     job: &Arc<WorkerJob>,
-    of: AttemptRef,
+    id: AttemptRef,
     output: &Path,
     counters: Counters,
-    watch: &AttemptMonitor,
+    monitor: &AttemptMonitor,
 ) -> Result<(), TaskError> {
     let failed = |source| TaskError::Files { action: "commit", path: output.to_path_buf(), source };
-    let (preparing, file) = (Arc::clone(job), output.to_path_buf());
+    let (thread_job, file) = (Arc::clone(job), output.to_path_buf());
     let prepared = blocking(move || {
-        let description = &preparing.description;
-        description.destination()?.prepare(&file, of.task.number, description.names())
+        let description = &thread_job.description;
+        description.destination()?.prepare(&file, id.task.number, description.names())
     });
     let mut prepared = prepared.await.map_err(failed)?;
     loop {
         let registration = shared.registrations.load(SeqCst);
-        match verdict(shared, of, &Report::Ready, watch).await {
+        match verdict(shared, id, &Report::Ready, monitor).await {
             Some(Verdict::Granted) => {}
             _ => return Err(TaskError::Cancelled),
         }
@@ -289,19 +290,19 @@ async fn commit_with_grant(
         if shared.registrations.load(SeqCst) != registration {
             continue;
         }
-        let placed = blocking(move || {
+        let result = blocking(move || {
             // The grant is only valid during the lease, so check as late as possible.
             if now() < lease_until { prepared.commit() } else { Ok(Some(prepared)) }
         });
-        match placed.await.map_err(failed)? {
+        match result.await.map_err(failed)? {
             None => break,
-            Some(waiting) => prepared = waiting,
+            Some(retry) => prepared = retry,
         }
         sleep(RETRY_DELAY).await;
     }
     // Ignore the verdict. If it is `Superseded`, a later attempt was granted and will replace this
     // output.
-    verdict(shared, of, &Report::Committed(counters), watch).await;
+    verdict(shared, id, &Report::Committed(counters), monitor).await;
     Ok(())
 }
 
@@ -309,17 +310,17 @@ async fn commit_with_grant(
 /// worker is stopping.
 async fn verdict(
     shared: &Arc<Shared>,
-    of: AttemptRef,
+    id: AttemptRef,
     report: &Report,
-    watch: &AttemptMonitor,
+    monitor: &AttemptMonitor,
 ) -> Option<Verdict> {
     loop {
-        match shared.report(of, report).await {
+        match shared.report(id, report).await {
             Some(Verdict::Unknown) => shared.register_again().await,
             Some(verdict) => return Some(verdict),
             None => sleep(RETRY_DELAY).await,
         }
-        if watch.is_cancelled() || shared.is_stopping() {
+        if monitor.is_cancelled() || shared.is_stopping() {
             return None;
         }
     }
@@ -334,15 +335,15 @@ async fn blocking<T: Send + 'static>(
 
 /// Runs a task's blocking work, including user code, on a dedicated thread.
 async fn on_thread<T: Send + 'static>(
-    of: AttemptRef,
+    id: AttemptRef,
     run: impl FnOnce() -> Result<T, TaskError> + Send + 'static,
 ) -> Result<T, TaskError> {
-    let (sender, done) = oneshot::channel();
-    let thread = spawn_thread(of.task.to_string(), move || {
+    let (sender, receiver) = oneshot::channel();
+    let thread = spawn_thread(id.task.to_string(), move || {
         let _ = sender.send(run());
     });
     thread.map_err(|error| TaskError::user(format!("cannot spawn task thread: {error}")))?;
-    done.await.map_err(|_| TaskError::user("the task thread panicked"))?
+    receiver.await.map_err(|_| TaskError::user("the task thread panicked"))?
 }
 
 fn failure(error: &TaskError, locations: &OutputLocations) -> Failure {
@@ -371,10 +372,10 @@ fn chain(error: &TaskError) -> String {
     text
 }
 
-fn counted(user: &task::Counters, figures: &[(&str, u64)]) -> Counters {
+fn counted(user: &task::Counters, stats: &[(&str, u64)]) -> Counters {
     let mut counters = Counters::new();
-    for (name, figure) in figures {
-        counters.add(GROUP, name, i64::try_from(*figure).unwrap_or(i64::MAX));
+    for (name, value) in stats {
+        counters.add(GROUP, name, i64::try_from(*value).unwrap_or(i64::MAX));
     }
     for (group, name, sum) in user.iter() {
         counters.add(group, name, sum);
@@ -382,30 +383,30 @@ fn counted(user: &task::Counters, figures: &[(&str, u64)]) -> Counters {
     counters
 }
 
-fn map_figures(figures: &MapFigures) -> [(&'static str, u64); 11] {
+fn map_figures(stats: &MapFigures) -> [(&'static str, u64); 11] {
     [
-        ("map_input_bytes", figures.input_bytes),
-        ("map_input_records", figures.input_records),
-        ("map_emitted", figures.emitted),
-        ("map_emitted_bytes", figures.emitted_bytes),
-        ("map_records", figures.records),
-        ("map_spills", figures.spills),
-        ("map_spilled_bytes", figures.spilled_bytes),
-        ("map_decoded_bytes", figures.decoded_bytes),
-        ("map_stored_bytes", figures.stored_bytes),
-        ("map_output_records", figures.output_records),
-        ("map_output_bytes", figures.output_bytes),
+        ("map_input_bytes", stats.input_bytes),
+        ("map_input_records", stats.input_records),
+        ("map_emitted", stats.emitted),
+        ("map_emitted_bytes", stats.emitted_bytes),
+        ("map_records", stats.records),
+        ("map_spills", stats.spills),
+        ("map_spilled_bytes", stats.spilled_bytes),
+        ("map_decoded_bytes", stats.decoded_bytes),
+        ("map_stored_bytes", stats.stored_bytes),
+        ("map_output_records", stats.output_records),
+        ("map_output_bytes", stats.output_bytes),
     ]
 }
 
-fn reduce_figures(figures: &ReduceFigures) -> [(&'static str, u64); 7] {
+fn reduce_figures(stats: &ReduceFigures) -> [(&'static str, u64); 7] {
     [
-        ("reduce_runs", figures.runs),
-        ("reduce_fetched_bytes", figures.fetched_bytes),
-        ("reduce_records", figures.records),
-        ("reduce_keys", figures.keys),
-        ("reduce_spilled_bytes", figures.spilled_bytes),
-        ("reduce_output_records", figures.output_records),
-        ("reduce_output_bytes", figures.output_bytes),
+        ("reduce_runs", stats.runs),
+        ("reduce_fetched_bytes", stats.fetched_bytes),
+        ("reduce_records", stats.records),
+        ("reduce_keys", stats.keys),
+        ("reduce_spilled_bytes", stats.spilled_bytes),
+        ("reduce_output_records", stats.output_records),
+        ("reduce_output_bytes", stats.output_bytes),
     ]
 }

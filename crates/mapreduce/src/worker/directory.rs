@@ -32,18 +32,18 @@ impl WorkerDirectory {
     pub(super) fn open(path: &Path) -> io::Result<Option<Self>> {
         RealDisk.create_dir(&path.join("jobs"))?;
         let Some(lock) = RealDisk.lock(&path.join("lock"))? else { return Ok(None) };
-        let (worker, life) = match fs::read_to_string(path.join("worker")) {
+        let (worker, epoch) = match fs::read_to_string(path.join("worker")) {
             Ok(text) => parse(&text).ok_or_else(|| {
                 io::Error::new(io::ErrorKind::InvalidData, "the file `worker` is corrupt")
             })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => (random_u64()?, 0),
             Err(error) => return Err(error),
         };
-        let life = life + 1;
-        let text = format!("{worker:016x} {life}\n");
+        let epoch = epoch + 1;
+        let text = format!("{worker:016x} {epoch}\n");
         replace_file(&RealDisk, path, "worker", text.as_bytes())?;
         let path = path.to_path_buf();
-        Ok(Some(Self { path, worker: WorkerId(worker), life: WorkerEpoch(life), _lock: lock }))
+        Ok(Some(Self { path, worker: WorkerId(worker), life: WorkerEpoch(epoch), _lock: lock }))
     }
 
     pub(super) fn job(&self, job: JobId) -> PathBuf {
@@ -51,26 +51,26 @@ impl WorkerDirectory {
     }
 
     /// Returns the path of a map attempt's shuffle file.
-    pub(super) fn output(&self, of: &AttemptRef) -> PathBuf {
-        self.job(of.job).join(format!("map-{}-{:016x}", of.task.number, of.attempt.0))
+    pub(super) fn output(&self, id: &AttemptRef) -> PathBuf {
+        self.job(id.job).join(format!("map-{}-{:016x}", id.task.number, id.attempt.0))
     }
 
-    fn counters(&self, of: &AttemptRef) -> PathBuf {
-        self.output(of).with_extension("counters")
+    fn counters(&self, id: &AttemptRef) -> PathBuf {
+        self.output(id).with_extension("counters")
     }
 
     /// Marks an output as complete by writing its counters file.
-    pub(super) fn finish(&self, of: &AttemptRef, counters: &Counters) -> io::Result<()> {
+    pub(super) fn finish(&self, id: &AttemptRef, counters: &Counters) -> io::Result<()> {
         let list: Vec<_> = counters.iter().collect();
-        let path = self.counters(of);
+        let path = self.counters(id);
         let unfinished = path.with_extension("unfinished");
         fs::write(&unfinished, serde_json::to_vec(&list)?)?;
         fs::rename(unfinished, path)
     }
 
     /// Removes an output in the background, since deleting a large file can be slow.
-    pub(super) fn remove(&self, of: &AttemptRef) {
-        let files = [self.counters(of), self.output(of)];
+    pub(super) fn remove(&self, id: &AttemptRef) {
+        let files = [self.counters(id), self.output(id)];
         spawn_blocking(move || {
             // Best effort: leftovers are removed with their job.
             files.into_iter().for_each(|file| drop(fs::remove_file(file)));
@@ -79,39 +79,39 @@ impl WorkerDirectory {
 
     /// Removes a job's files in the background.
     pub(super) fn remove_job(&self, job: JobId) {
-        let folder = self.job(job);
+        let dir = self.job(job);
         // Best effort: leftovers are found again on the next start.
-        spawn_blocking(move || drop(fs::remove_dir_all(folder)));
+        spawn_blocking(move || drop(fs::remove_dir_all(dir)));
     }
 
     /// Returns the complete outputs from earlier worker epochs, and removes incomplete ones.
     pub(super) fn held(&self) -> io::Result<BTreeMap<AttemptRef, Counters>> {
-        let mut held = BTreeMap::new();
-        for folder in fs::read_dir(self.path.join("jobs"))? {
-            let folder = folder?;
-            let Ok(job) = folder.file_name().to_string_lossy().parse::<JobId>() else { continue };
-            for file in fs::read_dir(folder.path())? {
+        let mut outputs = BTreeMap::new();
+        for dir in fs::read_dir(self.path.join("jobs"))? {
+            let dir = dir?;
+            let Ok(job) = dir.file_name().to_string_lossy().parse::<JobId>() else { continue };
+            for file in fs::read_dir(dir.path())? {
                 let path = file?.path();
-                let of = path.file_name().and_then(|name| attempt(job, &name.to_string_lossy()));
-                let finished = of.and_then(|of| Some((of, read_counters(&self.counters(&of))?)));
+                let id = path.file_name().and_then(|name| attempt(job, &name.to_string_lossy()));
+                let finished = id.and_then(|id| Some((id, read_counters(&self.counters(&id))?)));
                 match finished {
-                    Some((of, counters)) => {
-                        held.insert(of, counters);
+                    Some((id, counters)) => {
+                        outputs.insert(id, counters);
                     }
-                    None if path.extension().is_some_and(|end| end == "counters") => {}
+                    None if path.extension().is_some_and(|extension| extension == "counters") => {}
                     // A streaming command's working directory.
                     None if path.is_dir() => fs::remove_dir_all(path)?,
                     None => fs::remove_file(path)?,
                 }
             }
         }
-        Ok(held)
+        Ok(outputs)
     }
 }
 
 fn parse(text: &str) -> Option<(u64, u64)> {
-    let (worker, life) = text.trim_end().split_once(' ')?;
-    Some((u64::from_str_radix(worker, 16).ok()?, life.parse().ok()?))
+    let (worker, epoch) = text.trim_end().split_once(' ')?;
+    Some((u64::from_str_radix(worker, 16).ok()?, epoch.parse().ok()?))
 }
 
 /// Parses a shuffle file's name into its attempt.
@@ -135,28 +135,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finished_outputs_are_there_in_the_next_life_and_others_are_not() {
-        let root = tempfile::tempdir().expect("a folder");
-        let of = |attempt| AttemptRef {
+    fn only_finished_outputs_survive_restart() {
+        let root = tempfile::tempdir().expect("temp dir");
+        let id = |attempt| AttemptRef {
             job: JobId(1 << 32 | 7),
             task: TaskId::map(3),
             attempt: AttemptId(attempt),
         };
-        let first = WorkerDirectory::open(root.path()).expect("it opens").expect("nobody is there");
-        assert!(WorkerDirectory::open(root.path()).expect("it opens").is_none());
-        fs::create_dir_all(first.job(of(1).job)).expect("made");
+        let first = WorkerDirectory::open(root.path()).expect("opened").expect("not locked");
+        assert!(WorkerDirectory::open(root.path()).expect("opened").is_none());
+        fs::create_dir_all(first.job(id(1).job)).expect("created");
         for attempt in [1, 2] {
-            fs::write(first.output(&of(attempt)), "x").expect("written");
+            fs::write(first.output(&id(attempt)), "x").expect("written");
         }
         let mut counters = Counters::new();
         counters.add("g", "n", 5);
-        first.finish(&of(1), &counters).expect("written");
-        let (worker, life) = (first.worker, first.life);
+        first.finish(&id(1), &counters).expect("written");
+        let (worker, epoch) = (first.worker, first.life);
         drop(first);
-        let second =
-            WorkerDirectory::open(root.path()).expect("it opens").expect("nobody is there");
-        assert_eq!((second.worker, second.life), (worker, WorkerEpoch(life.0 + 1)));
-        assert_eq!(second.held().expect("read"), BTreeMap::from([(of(1), counters)]));
-        assert!(!second.output(&of(2)).exists());
+        let second = WorkerDirectory::open(root.path()).expect("opened").expect("not locked");
+        assert_eq!((second.worker, second.life), (worker, WorkerEpoch(epoch.0 + 1)));
+        assert_eq!(second.held().expect("read"), BTreeMap::from([(id(1), counters)]));
+        assert!(!second.output(&id(2)).exists());
     }
 }

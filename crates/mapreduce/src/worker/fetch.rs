@@ -66,12 +66,12 @@ impl Remote {
         location: &OutputLocation,
         call: impl Fn() -> F,
     ) -> Result<T, ShuffleError> {
-        let asked = async {
-            let mut tried = 0;
+        let retry_loop = async {
+            let mut tries = 0;
             loop {
-                tried += 1;
-                let answer = timeout(FETCH_TIMEOUT, call()).await;
-                let status = match answer {
+                tries += 1;
+                let response = timeout(FETCH_TIMEOUT, call()).await;
+                let status = match response {
                     Ok(Ok(reply)) => return Ok(reply),
                     Ok(Err(status)) => status,
                     Err(_) => Status::deadline_exceeded("request timed out"),
@@ -79,15 +79,15 @@ impl Remote {
                 match status.code() {
                     Code::NotFound => return Err(lost(map, location, status.message())),
                     Code::DataLoss => {
-                        let what = status.message().to_owned();
-                        return Err(ShuffleError::Damaged { map, offset: 0, what });
+                        let reason = status.message().to_owned();
+                        return Err(ShuffleError::Damaged { map, offset: 0, what: reason });
                     }
-                    _ if tried == TRIES => return Err(lost(map, location, status.message())),
-                    _ => sleep(Duration::from_millis(100 << tried)).await,
+                    _ if tries == TRIES => return Err(lost(map, location, status.message())),
+                    _ => sleep(Duration::from_millis(100 << tries)).await,
                 }
             }
         };
-        block_on(&self.runtime, asked)
+        block_on(&self.runtime, retry_loop)
     }
 
     fn bucket(
@@ -103,8 +103,8 @@ impl Remote {
             worker.bucket(request).await.map(tonic::Response::into_inner)
         })?;
         if crc_of(reply.buckets, &reply.runs) != reply.crc {
-            let what = "run list CRC mismatch".to_owned();
-            return Err(ShuffleError::Damaged { map, offset: 0, what });
+            let reason = "run list CRC mismatch".to_owned();
+            return Err(ShuffleError::Damaged { map, offset: 0, what: reason });
         }
         let (job, attempt, buckets) = (self.job.0, location.attempt.0, reply.buckets);
         let runs = reply.runs.iter().map(|run| Run {
@@ -125,15 +125,15 @@ impl Remote {
         map: u32,
         location: &OutputLocation,
         offset: u64,
-        room: &mut [u8],
+        buf: &mut [u8],
     ) -> Result<(), ShuffleError> {
-        let mut from = offset;
-        for part in room.chunks_mut(READ_BYTES_MAX as usize) {
+        let mut position = offset;
+        for part in buf.chunks_mut(READ_BYTES_MAX as usize) {
             let request = ReadRequest {
                 job: self.job.0,
                 map,
                 attempt: location.attempt.0,
-                offset: from,
+                offset: position,
                 length: part.len() as u64,
             };
             let reply = self.ask(map, location, || async {
@@ -141,18 +141,19 @@ impl Remote {
                 worker.read(request).await.map(tonic::Response::into_inner)
             })?;
             if reply.bytes.len() != part.len() {
-                let what = format!("received {} bytes, expected {}", reply.bytes.len(), part.len());
-                return Err(ShuffleError::Damaged { map, offset: from, what });
+                let reason =
+                    format!("received {} bytes, expected {}", reply.bytes.len(), part.len());
+                return Err(ShuffleError::Damaged { map, offset: position, what: reason });
             }
             part.copy_from_slice(&reply.bytes);
-            from += part.len() as u64;
+            position += part.len() as u64;
         }
         Ok(())
     }
 }
 
-fn lost(map: u32, location: &OutputLocation, why: &str) -> ShuffleError {
-    let reason = format!("worker {} at {}: {why}", location.worker, location.address);
+fn lost(map: u32, location: &OutputLocation, message: &str) -> ShuffleError {
+    let reason = format!("worker {} at {}: {message}", location.worker, location.address);
     ShuffleError::Lost { map, reason }
 }
 
@@ -203,12 +204,12 @@ impl Fetch for Outputs {
         self.remote.bucket(&self.shared.peers, map, location, bucket)
     }
 
-    fn read(&self, map: u32, offset: u64, room: &mut [u8]) -> Result<(), ShuffleError> {
+    fn read(&self, map: u32, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError> {
         let location = location_of(&self.locations, map)?;
         if self.is_local(location) {
-            return self.local.read(map, offset, room);
+            return self.local.read(map, offset, buf);
         }
-        self.remote.read(&self.shared.peers, map, location, offset, room)
+        self.remote.read(&self.shared.peers, map, location, offset, buf)
     }
 }
 
@@ -233,7 +234,7 @@ impl Fetch for MapOutputs {
         self.remote.bucket(&self.peers, map, location_of(&self.locations, map)?, bucket)
     }
 
-    fn read(&self, map: u32, offset: u64, room: &mut [u8]) -> Result<(), ShuffleError> {
-        self.remote.read(&self.peers, map, location_of(&self.locations, map)?, offset, room)
+    fn read(&self, map: u32, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError> {
+        self.remote.read(&self.peers, map, location_of(&self.locations, map)?, offset, buf)
     }
 }

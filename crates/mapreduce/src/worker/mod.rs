@@ -198,16 +198,16 @@ impl Worker {
         }
         let memory_bytes = config.memory_bytes / u64::from(config.slots);
         if memory_bytes < MEMORY_BYTES_MIN {
-            let least = MEMORY_BYTES_MIN >> 20;
-            let text = format!("each slot needs at least {least} MiB of memory");
+            let min_mib = MEMORY_BYTES_MIN >> 20;
+            let text = format!("each slot needs at least {min_mib} MiB of memory");
             return Err(WorkerError::Setting(text));
         }
         let directory = config.directory.clone();
         let failed = |source| WorkerError::Folder { directory: directory.clone(), source };
-        let folder = WorkerDirectory::open(&config.directory).map_err(failed)?;
-        let folder = folder.ok_or_else(|| WorkerError::Locked(config.directory.clone()))?;
-        let held = folder.held().map_err(failed)?;
-        let tracker = AttemptTracker::new(folder.worker, folder.life, held);
+        let dir = WorkerDirectory::open(&config.directory).map_err(failed)?;
+        let dir = dir.ok_or_else(|| WorkerError::Locked(config.directory.clone()))?;
+        let outputs = dir.held().map_err(failed)?;
+        let tracker = AttemptTracker::new(dir.worker, dir.life, outputs);
         let failed = |source| WorkerError::Listen { address: config.listen, source };
         let listener = std::net::TcpListener::bind(config.listen).map_err(failed)?;
         let local = listener.local_addr().map_err(failed)?;
@@ -221,7 +221,7 @@ impl Worker {
         let (refused, receiver) = watch::channel(None);
         let shared = Arc::new(Shared {
             tracker,
-            folder,
+            folder: dir,
             peers: PeerConnections::new(config.security.clone()),
             coordinators,
             address: config.advertise.unwrap_or_else(|| local.to_string()),
@@ -237,9 +237,9 @@ impl Worker {
             stopping: AtomicBool::new(false),
             refused,
         });
-        let (url, patience) = (config.coordinator, config.patience);
+        let (url, limit) = (config.coordinator, config.patience);
         let security = config.security;
-        Ok(Self { shared, listener, security, refused: receiver, url, patience })
+        Ok(Self { shared, listener, security, refused: receiver, url, patience: limit })
     }
 
     /// Returns the advertised address for fetching map output.
@@ -260,18 +260,18 @@ impl Worker {
         let service = ShuffleServer::new(shuffle_service::Outputs(Arc::clone(&shared)))
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (listener, security) = (self.listener, self.security);
-        let serving = spawn(async move {
+        let server = spawn(async move {
             let forever = std::future::pending();
             let routes = Routes::new(service);
-            let served =
+            let result =
                 serve_routes(listener, routes, &security, &Limits::default(), forever).await;
-            if let Err(error) = served {
+            if let Err(error) = result {
                 tracing::error!(%error, "gRPC server failed");
             }
         });
-        let beating = spawn(Arc::clone(&shared).send_heartbeats());
-        let pulling = spawn(Arc::clone(&shared).pull());
-        let cleaning = spawn(Arc::clone(&shared).clean());
+        let heartbeat_task = spawn(Arc::clone(&shared).send_heartbeats());
+        let pull_task = spawn(Arc::clone(&shared).pull());
+        let cleanup_task = spawn(Arc::clone(&shared).clean());
         let refused = async {
             loop {
                 let reason = self.refused.borrow_and_update().clone();
@@ -283,22 +283,25 @@ impl Worker {
                 }
             }
         };
-        let (url, patience) = (self.url, self.patience);
-        let ended = tokio::select! {
+        let (url, limit) = (self.url, self.patience);
+        let outcome = tokio::select! {
             () = stop => Ok(()),
             reason = refused => Err(WorkerError::Refused(reason)),
-            patience = shared.wait_unreachable(patience) => Err(WorkerError::Alone { url, patience }),
+            limit = shared.wait_unreachable(limit) => {
+                Err(WorkerError::Alone { url, patience: limit })
+            }
         };
         shared.stopping.store(true, SeqCst);
-        for task in [beating, pulling, cleaning] {
+        for task in [heartbeat_task, pull_task, cleanup_task] {
             task.abort();
         }
-        serving.abort();
+        server.abort();
         shared.end_attempts().await;
-        ended?;
-        let sign = proto::Sign { running: Vec::new(), ..sign_to(&shared.tracker.sign()) };
+        outcome?;
+        let heartbeat = proto::Sign { running: Vec::new(), ..sign_to(&shared.tracker.sign()) };
         // Best effort: otherwise the lease expires, with the same effect.
-        let _ = timeout(Duration::from_secs(1), shared.coordinators.current().leave(sign)).await;
+        let _ =
+            timeout(Duration::from_secs(1), shared.coordinators.current().leave(heartbeat)).await;
         Ok(())
     }
 }
@@ -317,11 +320,11 @@ impl Shared {
         self.register_again().await;
         loop {
             sleep(self.lease() / 10).await;
-            let asked = now();
-            let sign = sign_to(&self.tracker.sign());
+            let sent_at = now();
+            let heartbeat = sign_to(&self.tracker.sign());
             let mut coordinator = self.coordinators.current();
-            match self.call_within(self.short_timeout(), coordinator.heartbeat(sign)).await {
-                Ok(heard) => self.heard(&heard, asked),
+            match self.call_within(self.short_timeout(), coordinator.heartbeat(heartbeat)).await {
+                Ok(reply) => self.heard(&reply, sent_at),
                 Err(status) if status.code() == Code::FailedPrecondition => {
                     self.register_again().await;
                 }
@@ -335,25 +338,25 @@ impl Shared {
     /// Any that remain end with the process.
     async fn end_attempts(&self) {
         self.tracker.cancel_all();
-        let ended = async {
+        let result = async {
             while self.tracker.running() > 0 {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        let _ = timeout(SHUTDOWN_TIMEOUT, ended).await;
+        let _ = timeout(SHUTDOWN_TIMEOUT, result).await;
     }
 
     /// Returns once the coordinator has been unreachable for the given time, or never for `None`.
-    async fn wait_unreachable(&self, patience: Option<Duration>) -> Duration {
-        let Some(patience) = patience else { return std::future::pending().await };
-        let begun = now();
+    async fn wait_unreachable(&self, limit: Option<Duration>) -> Duration {
+        let Some(limit) = limit else { return std::future::pending().await };
+        let start = now();
         loop {
-            let since = self.tracker.last_ack_at().max(begun);
-            let left = patience.saturating_sub(now().since(since));
-            if left.is_zero() {
-                return patience;
+            let since = self.tracker.last_ack_at().max(start);
+            let remaining = limit.saturating_sub(now().since(since));
+            if remaining.is_zero() {
+                return limit;
             }
-            sleep(left).await;
+            sleep(remaining).await;
         }
     }
 
@@ -366,15 +369,15 @@ impl Shared {
                 self.slot_freed.notified().await;
                 continue;
             }
-            let sign = sign_to(&self.tracker.sign());
-            let request = PullRequest { sign: Some(sign), free: free as u32 };
+            let heartbeat = sign_to(&self.tracker.sign());
+            let request = PullRequest { sign: Some(heartbeat), free: free as u32 };
             match self.call(self.coordinators.current().pull(request)).await {
                 Ok(reply) => {
                     for assignment in reply.assignments.iter().filter_map(assignment_from) {
                         let is_probe = assignment.work != kontiki_schedule::Work::Run;
-                        let watch = AttemptMonitor::new(is_probe);
-                        if let Some(watch) = self.tracker.begin(assignment.attempt, watch) {
-                            spawn(attempts::run(Arc::clone(&self), assignment, watch));
+                        let monitor = AttemptMonitor::new(is_probe);
+                        if let Some(monitor) = self.tracker.begin(assignment.attempt, monitor) {
+                            spawn(attempts::run(Arc::clone(&self), assignment, monitor));
                         }
                     }
                 }
@@ -390,11 +393,11 @@ impl Shared {
     async fn clean(self: Arc<Self>) {
         loop {
             sleep(CLEANUP_INTERVAL).await;
-            let known: Vec<JobId> = {
+            let job_ids: Vec<JobId> = {
                 let jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
                 jobs.keys().copied().collect()
             };
-            for job in self.tracker.idle_jobs(known) {
+            for job in self.tracker.idle_jobs(job_ids) {
                 let request = MapOutputsRequest { job: job.0, since: u64::MAX };
                 let reply = self.call(self.coordinators.current().map_outputs(request)).await;
                 if reply.is_err_and(|status| status.code() == Code::NotFound) {
@@ -416,16 +419,17 @@ impl Shared {
 
     async fn call_within<T>(
         &self,
-        patience: Duration,
+        limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, Status> {
         let current_index = self.coordinators.current_index();
-        let answer = timeout(patience, call).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")));
-        if let Err(status) = &answer {
+        let response = timeout(limit, call).await;
+        let response =
+            response.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")));
+        if let Err(status) = &response {
             self.coordinators.note_failure(current_index, status.code());
         }
-        answer.map(tonic::Response::into_inner)
+        response.map(tonic::Response::into_inner)
     }
 
     /// Returns the timeout for calls that do not long-poll. It leaves time to fail over to another
@@ -434,22 +438,22 @@ impl Shared {
         (self.lease() / 3).clamp(Duration::from_millis(500), CALL_TIMEOUT)
     }
 
-    fn heard(&self, heard: &Heard, asked: kontiki_types::Instant) {
-        let lease = Duration::from_millis(heard.lease_milliseconds.clamp(100, 3_600_000));
+    fn heard(&self, reply: &Heard, sent_at: kontiki_types::Instant) {
+        let lease = Duration::from_millis(reply.lease_milliseconds.clamp(100, 3_600_000));
         self.lease_micros.store(lease.as_micros() as u64, SeqCst);
-        self.tracker.heard(asked, lease);
-        for of in heard.cancel.iter().map(attempt_from) {
+        self.tracker.heard(sent_at, lease);
+        for id in reply.cancel.iter().map(attempt_from) {
             // A running attempt cleans up its own output.
-            if !self.tracker.cancel(&of) {
-                self.drop_output(&of);
+            if !self.tracker.cancel(&id) {
+                self.drop_output(&id);
             }
         }
     }
 
-    fn drop_output(&self, of: &AttemptRef) {
+    fn drop_output(&self, id: &AttemptRef) {
         // Keep completed output during shutdown, so that a restarted worker can offer it again.
-        if !self.is_stopping() && self.tracker.drop_output(of) {
-            self.folder.remove(of);
+        if !self.is_stopping() && self.tracker.drop_output(id) {
+            self.folder.remove(id);
         }
     }
 
@@ -464,9 +468,9 @@ impl Shared {
     /// returns.
     async fn register_again(&self) {
         let before = self.registrations.load(SeqCst);
-        let _one_at_a_time = self.registering.lock().await;
+        let _guard = self.registering.lock().await;
         while self.registrations.load(SeqCst) == before {
-            let asked = now();
+            let sent_at = now();
             let request = RegisterRequest {
                 sign: Some(sign_to(&self.tracker.sign())),
                 address: self.address.clone(),
@@ -476,13 +480,13 @@ impl Shared {
             };
             let mut coordinator = self.coordinators.current();
             // A registration may list many outputs, so allow more time.
-            let patience = self.short_timeout().max(REGISTER_TIMEOUT);
-            match self.call_within(patience, coordinator.register(request)).await {
-                Ok(heard) => {
+            let limit = self.short_timeout().max(REGISTER_TIMEOUT);
+            match self.call_within(limit, coordinator.register(request)).await {
+                Ok(reply) => {
                     // Increment before renewing the lease, so that an earlier grant is never used
                     // under the new lease.
                     self.registrations.fetch_add(1, SeqCst);
-                    self.heard(&heard, asked);
+                    self.heard(&reply, sent_at);
                 }
                 Err(status)
                     if matches!(
@@ -499,13 +503,13 @@ impl Shared {
     }
 
     /// Sends a report once. Returns `None` if there is no verdict yet or the call failed.
-    async fn report(&self, of: AttemptRef, report: &Report) -> Option<Verdict> {
+    async fn report(&self, id: AttemptRef, report: &Report) -> Option<Verdict> {
         let request = ReportRequest {
             worker: self.tracker.worker.0,
             life: self.tracker.life.0,
-            attempt: Some(attempt_to(&of)),
+            attempt: Some(attempt_to(&id)),
             report: Some(report_to(report)),
-            stderr: self.tracker.stderr(&of),
+            stderr: self.tracker.stderr(&id),
         };
         let reply = self.call(self.coordinators.current().report(request)).await.ok()?;
         verdict_from(reply.verdict)
@@ -517,7 +521,7 @@ impl Shared {
             let mut jobs = self.jobs.lock().unwrap_or_else(PoisonError::into_inner);
             Arc::clone(jobs.entry(job).or_default())
         };
-        let ask = || async {
+        let fetch_job = || async {
             let request = proto::JobId { job: job.0 };
             let description = loop {
                 match self.call(self.coordinators.current().describe(request)).await {
@@ -536,7 +540,7 @@ impl Shared {
             let files = description.input_files();
             Ok(Arc::new(WorkerJob { description, program, files, _views }))
         };
-        cell.get_or_try_init(ask).await.map(Arc::clone)
+        cell.get_or_try_init(fetch_job).await.map(Arc::clone)
     }
 
     /// Returns the known locations of a job's map outputs.
@@ -551,14 +555,14 @@ impl Shared {
         &self,
         job: JobId,
         outputs: u64,
-        watch: &AttemptMonitor,
+        monitor: &AttemptMonitor,
     ) -> Result<Arc<OutputLocations>, TaskError> {
         loop {
             let known = self.locations(job);
             if known.next >= outputs {
                 return Ok(known);
             }
-            if crate::task::Monitor::is_cancelled(watch) {
+            if crate::task::Monitor::is_cancelled(monitor) {
                 return Err(TaskError::Cancelled);
             }
             let request = MapOutputsRequest { job: job.0, since: known.next };

@@ -20,17 +20,17 @@ impl Outputs {
     /// Opens a map output and runs `read` on it, on the blocking pool.
     async fn read_file<T: Send + 'static>(
         &self,
-        of: AttemptRef,
+        id: AttemptRef,
         read: impl FnOnce(&ShuffleFile) -> Result<T, ShuffleError> + Send + 'static,
     ) -> Result<T, Status> {
-        if !self.0.tracker.holds(&of) {
+        if !self.0.tracker.holds(&id) {
             return Err(Status::not_found("map output not found"));
         }
-        let path = self.0.folder.output(&of);
-        let read = move || ShuffleFile::open(&path, of.task.number).and_then(|file| read(&file));
-        let done = run_blocking(read).await;
-        let done = done.map_err(|error| Status::internal(error.to_string()))?;
-        done.map_err(|error| match error {
+        let path = self.0.folder.output(&id);
+        let read = move || ShuffleFile::open(&path, id.task.number).and_then(|file| read(&file));
+        let result = run_blocking(read).await;
+        let result = result.map_err(|error| Status::internal(error.to_string()))?;
+        result.map_err(|error| match error {
             ShuffleError::Lost { reason, .. } => Status::not_found(reason),
             ShuffleError::Damaged { .. } => Status::data_loss(error.to_string()),
         })
@@ -74,8 +74,8 @@ impl Shuffle for Outputs {
         request: Request<BucketRequest>,
     ) -> Result<Response<BucketReply>, Status> {
         let BucketRequest { job, map, attempt: number, bucket } = request.into_inner();
-        let of = attempt(job, map, number);
-        let reply = self.read_file(of, move |file| {
+        let id = attempt(job, map, number);
+        let reply = self.read_file(id, move |file| {
             let runs: Vec<_> = file.bucket(bucket)?.runs.iter().map(run_to).collect();
             let buckets = file.identity().buckets;
             Ok(BucketReply { buckets, crc: crc_of(buckets, &runs), runs })
@@ -88,11 +88,11 @@ impl Shuffle for Outputs {
         if length > READ_BYTES_MAX {
             return Err(Status::invalid_argument("read length exceeds the limit"));
         }
-        let of = attempt(job, map, number);
-        let bytes = self.read_file(of, move |file| {
-            let mut room = vec![0; length as usize];
-            file.read(offset, &mut room)?;
-            Ok(room)
+        let id = attempt(job, map, number);
+        let bytes = self.read_file(id, move |file| {
+            let mut buf = vec![0; length as usize];
+            file.read(offset, &mut buf)?;
+            Ok(buf)
         });
         Ok(Response::new(ReadReply { bytes: bytes.await?.into() }))
     }

@@ -44,9 +44,9 @@ impl AttemptMonitor {
 }
 
 impl Monitor for AttemptMonitor {
-    fn expect(&self, more: u64) {
+    fn expect(&self, remaining: u64) {
         self.from.store(self.progress.load(Relaxed), Relaxed);
-        self.total.store(more, Relaxed);
+        self.total.store(remaining, Relaxed);
     }
 
     fn advanced(&self, amount: u64) {
@@ -54,22 +54,22 @@ impl Monitor for AttemptMonitor {
     }
 
     fn said(&self, status: &str) {
-        let mut known = self.status.lock().unwrap_or_else(PoisonError::into_inner);
-        known.clear();
-        known.push_str(cut(status, STATUS_BYTES_MAX));
+        let mut current = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        current.clear();
+        current.push_str(cut(status, STATUS_BYTES_MAX));
     }
 
     fn wrote(&self, stderr: &str) {
-        let mut known = self.stderr.lock().unwrap_or_else(PoisonError::into_inner);
-        if !known.is_empty() && !stderr.is_empty() {
-            known.push('\n');
+        let mut tail = self.stderr.lock().unwrap_or_else(PoisonError::into_inner);
+        if !tail.is_empty() && !stderr.is_empty() {
+            tail.push('\n');
         }
-        known.push_str(stderr);
-        let mut surplus = known.len().saturating_sub(STDERR_BYTES_MAX);
-        while !known.is_char_boundary(surplus) {
-            surplus += 1;
+        tail.push_str(stderr);
+        let mut excess = tail.len().saturating_sub(STDERR_BYTES_MAX);
+        while !tail.is_char_boundary(excess) {
+            excess += 1;
         }
-        known.drain(..surplus);
+        tail.drain(..excess);
     }
 
     fn is_cancelled(&self) -> bool {
@@ -96,10 +96,10 @@ struct Inner {
 impl AttemptTracker {
     pub(super) fn new(
         worker: WorkerId,
-        life: WorkerEpoch,
+        epoch: WorkerEpoch,
         held: BTreeMap<AttemptRef, Counters>,
     ) -> Self {
-        Self { worker, life, inner: Mutex::new(Inner { held, ..Inner::default() }) }
+        Self { worker, life: epoch, inner: Mutex::new(Inner { held, ..Inner::default() }) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -110,14 +110,14 @@ impl AttemptTracker {
     pub(super) fn sign(&self) -> Sign {
         let mut inner = self.lock();
         inner.sequence += 1;
-        let running = inner.running.iter().map(|(attempt, watch)| {
-            let progress = watch.progress.load(Relaxed);
+        let running = inner.running.iter().map(|(attempt, monitor)| {
+            let progress = monitor.progress.load(Relaxed);
             Running {
                 attempt: *attempt,
                 progress,
-                permille: watch.permille(progress),
-                is_probe: watch.is_probe,
-                status: watch.status.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+                permille: monitor.permille(progress),
+                is_probe: monitor.is_probe,
+                status: monitor.status.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             }
         });
         Sign {
@@ -131,64 +131,64 @@ impl AttemptTracker {
     /// Returns the held map outputs whose attempts have received their verdict.
     pub(super) fn held(&self) -> Vec<Held> {
         let inner = self.lock();
-        let settled = inner.held.iter().filter(|(of, _)| !inner.running.contains_key(of));
-        settled.map(|(of, counters)| Held { attempt: *of, counters: counters.clone() }).collect()
+        let accepted = inner.held.iter().filter(|(id, _)| !inner.running.contains_key(id));
+        accepted.map(|(id, counters)| Held { attempt: *id, counters: counters.clone() }).collect()
     }
 
-    pub(super) fn holds(&self, of: &AttemptRef) -> bool {
-        self.lock().held.contains_key(of)
+    pub(super) fn holds(&self, id: &AttemptRef) -> bool {
+        self.lock().held.contains_key(id)
     }
 
-    pub(super) fn hold(&self, of: AttemptRef, counters: Counters) {
-        self.lock().held.insert(of, counters);
+    pub(super) fn hold(&self, id: AttemptRef, counters: Counters) {
+        self.lock().held.insert(id, counters);
     }
 
     /// Drops an output from the state. Returns whether it was held.
-    pub(super) fn drop_output(&self, of: &AttemptRef) -> bool {
-        self.lock().held.remove(of).is_some()
+    pub(super) fn drop_output(&self, id: &AttemptRef) -> bool {
+        self.lock().held.remove(id).is_some()
     }
 
     /// Returns the jobs that have no running attempt, among `known` and the jobs with outputs here.
     pub(super) fn idle_jobs(&self, known: impl IntoIterator<Item = JobId>) -> Vec<JobId> {
         let inner = self.lock();
-        let runs = |job| inner.running.keys().any(|of| of.job == job);
-        let mut jobs: BTreeSet<_> = inner.held.keys().map(|of| of.job).collect();
+        let is_running = |job| inner.running.keys().any(|id| id.job == job);
+        let mut jobs: BTreeSet<_> = inner.held.keys().map(|id| id.job).collect();
         jobs.extend(known);
-        jobs.retain(|job| !runs(*job));
+        jobs.retain(|job| !is_running(*job));
         jobs.into_iter().collect()
     }
 
     /// Drops all outputs of a job from the state.
     pub(super) fn drop_job(&self, job: JobId) {
-        self.lock().held.retain(|of, _| of.job != job);
+        self.lock().held.retain(|id, _| id.job != job);
     }
 
     /// Registers an attempt as running. Returns `None` if it is already running or complete.
     pub(super) fn begin(
         &self,
-        of: AttemptRef,
-        watch: AttemptMonitor,
+        id: AttemptRef,
+        monitor: AttemptMonitor,
     ) -> Option<Arc<AttemptMonitor>> {
         let mut inner = self.lock();
-        if inner.running.contains_key(&of) || inner.held.contains_key(&of) {
+        if inner.running.contains_key(&id) || inner.held.contains_key(&id) {
             return None;
         }
-        let watch = Arc::new(watch);
-        inner.running.insert(of, Arc::clone(&watch));
-        Some(watch)
+        let monitor = Arc::new(monitor);
+        inner.running.insert(id, Arc::clone(&monitor));
+        Some(monitor)
     }
 
     /// Returns the tail of a running attempt's stderr.
-    pub(super) fn stderr(&self, of: &AttemptRef) -> String {
-        let watch = self.lock().running.get(of).cloned();
-        let stderr = |watch: Arc<AttemptMonitor>| {
-            watch.stderr.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn stderr(&self, id: &AttemptRef) -> String {
+        let monitor = self.lock().running.get(id).cloned();
+        let stderr = |monitor: Arc<AttemptMonitor>| {
+            monitor.stderr.lock().unwrap_or_else(PoisonError::into_inner).clone()
         };
-        watch.map(stderr).unwrap_or_default()
+        monitor.map(stderr).unwrap_or_default()
     }
 
-    pub(super) fn end(&self, of: &AttemptRef) {
-        self.lock().running.remove(of);
+    pub(super) fn end(&self, id: &AttemptRef) {
+        self.lock().running.remove(id);
     }
 
     pub(super) fn running(&self) -> usize {
@@ -196,25 +196,26 @@ impl AttemptTracker {
     }
 
     /// Cancels an attempt. Returns whether it is running.
-    pub(super) fn cancel(&self, of: &AttemptRef) -> bool {
+    pub(super) fn cancel(&self, id: &AttemptRef) -> bool {
         let inner = self.lock();
-        let watch = inner.running.get(of);
-        if let Some(watch) = watch {
-            watch.cancelled.store(true, Relaxed);
+        let monitor = inner.running.get(id);
+        if let Some(monitor) = monitor {
+            monitor.cancelled.store(true, Relaxed);
         }
-        watch.is_some()
+        monitor.is_some()
     }
 
     /// Cancels all running attempts.
     pub(super) fn cancel_all(&self) {
-        self.lock().running.values().for_each(|watch| watch.cancelled.store(true, Relaxed));
+        self.lock().running.values().for_each(|monitor| monitor.cancelled.store(true, Relaxed));
     }
 
-    /// Extends the lease after the coordinator has acknowledged a message that was sent at `asked`.
-    pub(super) fn heard(&self, asked: Instant, lease: Duration) {
+    /// Extends the lease after the coordinator has acknowledged a message that was sent at
+    /// `sent_at`.
+    pub(super) fn heard(&self, sent_at: Instant, lease: Duration) {
         let mut inner = self.lock();
-        inner.lease_until = inner.lease_until.max(asked + lease);
-        inner.last_ack_at = inner.last_ack_at.max(asked);
+        inner.lease_until = inner.lease_until.max(sent_at + lease);
+        inner.last_ack_at = inner.last_ack_at.max(sent_at);
     }
 
     /// Returns the send time of the last acknowledged message.
@@ -239,21 +240,24 @@ mod tests {
     }
 
     #[test]
-    fn an_attempt_is_named_until_it_ends_and_begins_once() {
+    fn tracks_attempt_lifecycle() {
         let tracker = AttemptTracker::new(WorkerId(1), WorkerEpoch(1), BTreeMap::new());
-        let watch = tracker.begin(of(1), AttemptMonitor::new(false)).expect("it begins");
+        let monitor = tracker.begin(of(1), AttemptMonitor::new(false)).expect("not yet running");
         assert!(tracker.begin(of(1), AttemptMonitor::new(false)).is_none());
         // The amount of work in intermediate merges is unknown, so they show no progress.
-        watch.advanced(1000);
+        monitor.advanced(1000);
         assert_eq!(tracker.sign().running[0].permille, 0);
-        watch.expect(200);
-        watch.advanced(50);
-        watch.said(&"\u{e9}".repeat(200));
-        let sign = tracker.sign();
-        assert_eq!((sign.sequence, sign.running.len(), sign.running[0].permille), (2, 1, 250));
-        assert_eq!(sign.running[0].status, "\u{e9}".repeat(128), "cut between characters");
+        monitor.expect(200);
+        monitor.advanced(50);
+        monitor.said(&"\u{e9}".repeat(200));
+        let heartbeat = tracker.sign();
+        assert_eq!(
+            (heartbeat.sequence, heartbeat.running.len(), heartbeat.running[0].permille),
+            (2, 1, 250)
+        );
+        assert_eq!(heartbeat.running[0].status, "\u{e9}".repeat(128), "cut between characters");
         tracker.hold(of(1), Counters::new());
-        assert_eq!(tracker.held(), [], "its verdict is not there yet");
+        assert_eq!(tracker.held(), [], "the verdict is pending");
         tracker.end(&of(1));
         assert_eq!(tracker.held().len(), 1);
         assert_eq!(tracker.sign().running, []);

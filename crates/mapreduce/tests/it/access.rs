@@ -31,7 +31,7 @@ async fn run_for_a_while(config: WorkerConfig) -> Option<Result<(), WorkerError>
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_worker_without_the_secret_is_refused_and_one_with_it_works() {
+async fn worker_needs_secret() {
     let cluster = TestCluster::new(Application::WordCount, 4000);
     let coordinator = secured(&cluster.folder("coordinator"), any_port(), shared());
     let url = format!("http://{}", coordinator.address());
@@ -42,9 +42,9 @@ async fn a_worker_without_the_secret_is_refused_and_one_with_it_works() {
         ("password", Security { secret: Some(Secret::new("users")), ..Security::default() }),
     ] {
         let config = WorkerConfig { security, ..worker_config(&cluster.folder(name), &url) };
-        let ended = run_for_a_while(config).await;
-        let Some(Err(WorkerError::Refused(why))) = ended else { panic!("{name}: {ended:?}") };
-        assert!(why.contains("credentials"), "{why}");
+        let result = run_for_a_while(config).await;
+        let Some(Err(WorkerError::Refused(message))) = result else { panic!("{name}: {result:?}") };
+        assert!(message.contains("credentials"), "{message}");
     }
     for security in [Security::default(), with_password("guess")] {
         let refused = Client::with(&url, &security).unwrap().status().await;
@@ -61,7 +61,7 @@ async fn a_worker_without_the_secret_is_refused_and_one_with_it_works() {
     };
     // Use two workers, so that they fetch map output from each other.
     let _workers = [worker("w1"), worker("w2")];
-    assert_eq!(ended(&client, job).await.state, 1);
+    assert_eq!(result(&client, job).await.state, 1);
     cluster.check_output();
 }
 
@@ -89,20 +89,21 @@ impl Authority {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_tls_a_worker_needs_a_certificate_of_the_authority() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+async fn tls_worker_needs_trusted_certificate() {
+    let (trusted, untrusted) = (Authority::new(), Authority::new());
     let cluster = TestCluster::new(Application::Indexer, 4000);
-    let of = |authority: &Authority| Security { tls: Some(authority.tls()), ..Security::default() };
-    let coordinator = secured(&cluster.folder("coordinator"), any_port(), of(&ours));
+    let signed_by =
+        |authority: &Authority| Security { tls: Some(authority.tls()), ..Security::default() };
+    let coordinator = secured(&cluster.folder("coordinator"), any_port(), signed_by(&trusted));
     let url = format!("https://{}", coordinator.address());
-    let trusting = Tls { identity: None, ..ours.tls() };
-    let client = Security { tls: Some(trusting.clone()), ..Security::default() };
+    let ca_only = Tls { identity: None, ..trusted.tls() };
+    let client = Security { tls: Some(ca_only.clone()), ..Security::default() };
     let client = Client::with(&url, &client).unwrap();
     let job = cluster.submit(&client).await;
     // This worker trusts the coordinator, but presents a certificate from an untrusted CA.
-    let stranger = Tls { authority: ours.tls().authority, ..theirs.tls() };
+    let untrusted_tls = Tls { authority: trusted.tls().authority, ..untrusted.tls() };
     let plain = format!("http://{}", coordinator.address());
-    for (name, url, tls) in [("stranger", &url, Some(stranger)), ("plain", &plain, None)] {
+    for (name, url, tls) in [("stranger", &url, Some(untrusted_tls)), ("plain", &plain, None)] {
         let security = Security { tls, ..Security::default() };
         let config = WorkerConfig { security, ..worker_config(&cluster.folder(name), url) };
         let ended = run_for_a_while(config).await;
@@ -110,12 +111,15 @@ async fn with_tls_a_worker_needs_a_certificate_of_the_authority() {
         let status = client.status().await.unwrap();
         assert!(status.contains("\"workers\":[]"), "{name}: {status}");
     }
-    let without = Security { tls: Some(trusting), ..Security::default() };
-    let config = WorkerConfig { security: without, ..worker_config(&cluster.folder("none"), &url) };
+    let no_identity = Security { tls: Some(ca_only), ..Security::default() };
+    let config =
+        WorkerConfig { security: no_identity, ..worker_config(&cluster.folder("none"), &url) };
     assert!(matches!(Worker::open(config, Jobs::new()), Err(WorkerError::Setting(_))));
     let worker = |name| {
-        let config =
-            WorkerConfig { security: of(&ours), ..worker_config(&cluster.folder(name), &url) };
+        let config = WorkerConfig {
+            security: signed_by(&trusted),
+            ..worker_config(&cluster.folder(name), &url)
+        };
         tokio::spawn(Worker::open(config, Jobs::new()).unwrap().run(std::future::pending()))
     };
     let _workers = [worker("w1"), worker("w2")];

@@ -32,25 +32,21 @@ pub(crate) struct TestCluster {
     expected: Vec<u8>,
 }
 
-pub(crate) fn coordinator(folder: &Path, listen: std::net::SocketAddr) -> Coordinator {
-    secured(folder, listen, Security::default())
+pub(crate) fn coordinator(dir: &Path, listen: std::net::SocketAddr) -> Coordinator {
+    secured(dir, listen, Security::default())
 }
 
 /// Starts a coordinator that requires the credentials in `security`.
-pub(crate) fn secured(
-    folder: &Path,
-    listen: std::net::SocketAddr,
-    security: Security,
-) -> Coordinator {
+pub(crate) fn secured(dir: &Path, listen: std::net::SocketAddr, security: Security) -> Coordinator {
     let schedule = Config { lease: Duration::from_secs(2), ..Config::default() };
-    let directory = Some(folder.to_path_buf());
+    let directory = Some(dir.to_path_buf());
     let config = CoordinatorConfig { directory, listen, http: None, schedule, security };
     Coordinator::start(config).unwrap()
 }
 
 /// Starts a worker, which shuts down gracefully when the returned sender is used.
-pub(crate) fn worker(folder: &Path, url: &str) -> oneshot::Sender<()> {
-    let worker = Worker::open(worker_config(folder, url), Jobs::new()).unwrap();
+pub(crate) fn worker(dir: &Path, url: &str) -> oneshot::Sender<()> {
+    let worker = Worker::open(worker_config(dir, url), Jobs::new()).unwrap();
     let (sender, stop) = oneshot::channel::<()>();
     tokio::spawn(worker.run(async {
         let _ = stop.await;
@@ -58,10 +54,10 @@ pub(crate) fn worker(folder: &Path, url: &str) -> oneshot::Sender<()> {
     sender
 }
 
-pub(crate) fn worker_config(folder: &Path, url: &str) -> WorkerConfig {
+pub(crate) fn worker_config(dir: &Path, url: &str) -> WorkerConfig {
     WorkerConfig {
         coordinator: url.to_owned(),
-        directory: folder.to_path_buf(),
+        directory: dir.to_path_buf(),
         listen: ([127, 0, 0, 1], 0).into(),
         advertise: None,
         slots: 2,
@@ -103,7 +99,7 @@ impl TestCluster {
     pub(crate) fn check_output(&self) {
         let read = |reduce| std::fs::read(self.output.join(output_name(reduce))).unwrap();
         let outputs: Vec<Vec<u8>> = (0..REDUCES).map(read).collect();
-        assert!(sorted(&outputs) == self.expected, "the output is another one");
+        assert!(sorted(&outputs) == self.expected, "output differs from the sequential run");
     }
 }
 
@@ -124,7 +120,7 @@ pub(crate) fn any_port() -> std::net::SocketAddr {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_workers_count_words_as_one_thread_does() {
+async fn two_workers_match_sequential_run() {
     let cluster = TestCluster::new(Application::WordCount, 2000);
     let coordinator = coordinator(&cluster.folder("coordinator"), any_port());
     let url = format!("http://{}", coordinator.address());
@@ -137,21 +133,21 @@ async fn two_workers_count_words_as_one_thread_does() {
     let (maps, reduces) = (status.maps.unwrap(), status.reduces.unwrap());
     assert_eq!(maps.started, u64::from(maps.total), "each map once");
     assert_eq!(reduces.started, u64::from(REDUCES));
-    let counted = |name: &str| {
+    let counter_value = |name: &str| {
         let mut counters = status.counters.iter();
         counters.find(|counter| counter.name == name).map_or(0, |counter| counter.sum)
     };
-    assert_eq!(counted("map_input_bytes"), (FIXTURE.len() * 20) as i64);
+    assert_eq!(counter_value("map_input_bytes"), (FIXTURE.len() * 20) as i64);
     assert!(client.status().await.unwrap().contains("\"done\""));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_coordinator_started_again_goes_on_and_runs_no_finished_map_again() {
+async fn restarted_coordinator_keeps_finished_maps() {
     // Slow down each map task.
     let commands = Commands::new("sleep 0.3; cat", "sort");
     let cluster = TestCluster::new(Application::Streaming(commands), 2500);
-    let folder = cluster.folder("coordinator");
-    let first = coordinator(&folder, any_port());
+    let dir = cluster.folder("coordinator");
+    let first = coordinator(&dir, any_port());
     let address = first.address();
     let url = format!("http://{address}");
     let client = Client::new(&url).unwrap();
@@ -169,10 +165,10 @@ async fn a_coordinator_started_again_goes_on_and_runs_no_finished_map_again() {
     let done = timeout(TIMEOUT, some_done).await.expect("maps are done");
     drop(first);
     // The scheduler thread releases the journal only after its last call has ended.
-    let again = async {
+    let restart = async {
         loop {
             let listen = std::net::TcpListener::bind(address).map(drop);
-            let directory = Some(folder.clone());
+            let directory = Some(dir.clone());
             let schedule = Config { lease: Duration::from_secs(2), ..Config::default() };
             let config = CoordinatorConfig {
                 directory,
@@ -189,7 +185,7 @@ async fn a_coordinator_started_again_goes_on_and_runs_no_finished_map_again() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let _second = timeout(TIMEOUT, again).await.expect("it starts again");
+    let _second = timeout(TIMEOUT, restart).await.expect("coordinator restarts");
     let status = ended(&client, job).await;
     assert_eq!((status.state, status.error.as_str()), (1, ""));
     cluster.check_output();
@@ -199,7 +195,7 @@ async fn a_coordinator_started_again_goes_on_and_runs_no_finished_map_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn maps_of_a_worker_that_leaves_before_the_reduces_run_again() {
+async fn maps_of_departed_worker_are_rerun() {
     let commands = Commands::new("sleep 0.2; cat", "sleep 1; sort");
     let cluster = TestCluster::new(Application::Streaming(commands), 4000);
     let coordinator = coordinator(&cluster.folder("coordinator"), any_port());

@@ -34,8 +34,8 @@ fn try_run(
     let skipped = summary.skipped.iter().map(|path| fs::read(path).unwrap());
     let skipped: Vec<u8> = skipped.collect::<Vec<_>>().concat();
     summary.skipped.clear();
-    let all = [fs::read(output.path().join("mr-out-0")).unwrap(), b"--\n".to_vec(), skipped];
-    Ok((all.concat(), summary))
+    let parts = [fs::read(output.path().join("mr-out-0")).unwrap(), b"--\n".to_vec(), skipped];
+    Ok((parts.concat(), summary))
 }
 
 fn dies_of(word: &str) -> Streaming {
@@ -45,8 +45,8 @@ fn dies_of(word: &str) -> Streaming {
 }
 
 #[test]
-fn a_job_that_fails_names_the_record() {
-    let (_folder, files) = folder_with(b"one\ntwo\nbad\nthree\n");
+fn failed_job_names_record() {
+    let (_dir, files) = folder_with(b"one\ntwo\nbad\nthree\n");
     let error = try_run(&dies_of("bad"), &tasks(&files, 1000), false).unwrap_err();
     let JobError::Failed(message) = error else { panic!("{error}") };
     assert!(message.contains("record 2"), "{message}");
@@ -55,15 +55,15 @@ fn a_job_that_fails_names_the_record() {
 }
 
 #[test]
-fn bad_records_are_found_skipped_and_kept() {
+fn bad_records_are_skipped_and_saved() {
     let lines: String = (0..200)
         .map(|n| if n % 90 == 70 { "bad\n".to_owned() } else { format!("{n:03}\n") })
         .collect();
-    let (_folder, files) = folder_with(lines.as_bytes());
-    let (found, summary) = try_run(&dies_of("bad"), &tasks(&files, 300), true).unwrap();
+    let (_dir, files) = folder_with(lines.as_bytes());
+    let (actual, summary) = try_run(&dies_of("bad"), &tasks(&files, 300), true).unwrap();
     let good: String =
         lines.lines().filter(|line| *line != "bad").map(|l| l.to_owned() + "\n").collect();
-    assert_eq!(String::from_utf8(found).unwrap(), format!("{good}--\nbad\nbad\n"));
+    assert_eq!(String::from_utf8(actual).unwrap(), format!("{good}--\nbad\nbad\n"));
     assert_eq!(summary.map.skipped_records, 2);
     assert!(summary.map_counts.probes > 0, "{:?}", summary.map_counts);
 }
@@ -124,13 +124,13 @@ impl Program for Damaging<'_> {
 }
 
 #[test]
-fn a_map_whose_output_is_damaged_runs_again() {
+fn map_with_corrupt_output_is_rerun() {
     let text: String = (0..2000).map(|n| format!("word{} and more\n", n % 50)).collect();
-    let (_folder, files) = folder_with(text.as_bytes());
+    let (_dir, files) = folder_with(text.as_bytes());
     let program = Compiled(kontiki_mapreduce::apps::WordCount);
-    let damaging = Damaging { program: &program, maps_run: AtomicU32::new(0) };
+    let corrupting = Damaging { program: &program, maps_run: AtomicU32::new(0) };
     let maps = tasks(&files, 8000);
-    let (outputs, summary) = run_tasks(&damaging, &maps, 3);
+    let (outputs, summary) = run_tasks(&corrupting, &maps, 3);
     assert_eq!(sorted(&outputs), sorted(&[sequential(&program, &files)]));
     assert_eq!(summary.map_counts.started, maps.len() as u64 + 1);
     assert_eq!(summary.map.input_records, 2000);

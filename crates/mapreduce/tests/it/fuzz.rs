@@ -36,9 +36,9 @@ fn read(path: &Path) -> Result<Pairs, ShuffleError> {
     let fetch = LocalFetch::new(vec![path.to_owned()]);
     let mut pairs = Vec::new();
     for bucket in 0..IDENTITY.buckets {
-        let found = fetch.bucket(0, bucket)?;
-        for run in &found.runs {
-            let mut reader = RunReader::new(&fetch, &found.file, bucket, *run, 0);
+        let index = fetch.bucket(0, bucket)?;
+        for run in &index.runs {
+            let mut reader = RunReader::new(&fetch, &index.file, bucket, *run, 0);
             while reader.advance()? {
                 pairs.push((bucket, reader.key().to_vec(), reader.value().to_vec()));
             }
@@ -48,38 +48,38 @@ fn read(path: &Path) -> Result<Pairs, ShuffleError> {
 }
 
 #[test]
-fn any_edits_of_a_shuffle_file_are_found_or_change_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("good");
-    let expect = write(&path);
-    assert!(read(&path).unwrap() == expect);
+fn edits_are_detected_or_harmless() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("good");
+    let expected = write(&path);
+    assert!(read(&path).unwrap() == expected);
     let good = fs::read(&path).unwrap();
-    let edited = folder.path().join("edited");
+    let edited = dir.path().join("edited");
     // Each five input bytes encode an edit: an offset, a value, and whether to truncate there.
     bolero::check!().with_iterations(2_000).for_each(|edits: &[u8]| {
         let mut bytes = good.clone();
         for edit in edits.chunks_exact(5) {
-            let at = u32::from_le_bytes([edit[0], edit[1], edit[2], 0]) as usize % bytes.len();
+            let offset = u32::from_le_bytes([edit[0], edit[1], edit[2], 0]) as usize % bytes.len();
             match edit[3] % 8 {
-                0 => bytes.truncate(at.max(1)),
-                1 => bytes.insert(at, edit[4]),
-                2 => bytes[at..].fill(0),
-                3 => bytes.rotate_left(at % 64),
-                _ => bytes[at] ^= edit[4],
+                0 => bytes.truncate(offset.max(1)),
+                1 => bytes.insert(offset, edit[4]),
+                2 => bytes[offset..].fill(0),
+                3 => bytes.rotate_left(offset % 64),
+                _ => bytes[offset] ^= edit[4],
             }
         }
         fs::write(&edited, &bytes).unwrap();
         match read(&edited) {
-            Ok(found) => assert!(found == expect, "a wrong pair was read"),
+            Ok(actual) => assert!(actual == expected, "a wrong pair was read"),
             Err(error) => assert_eq!(error.map(), 0),
         }
     });
 }
 
 #[test]
-fn any_bytes_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("bytes");
+fn rejects_arbitrary_bytes() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("bytes");
     bolero::check!().with_iterations(2_000).for_each(|bytes: &[u8]| {
         fs::write(&path, bytes).unwrap();
         assert!(read(&path).is_err());

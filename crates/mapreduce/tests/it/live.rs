@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 use crate::cluster::{TIMEOUT, TestCluster, any_port, coordinator, ended, worker};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_status_has_what_user_code_says_and_buckets_can_be_read_while_the_job_runs() {
+async fn running_job_exposes_status_and_buckets() {
     let mapper = "sed 's/^/key\t/'";
     let reducer = "echo reporter:status:counting sheep >&2; cat; sleep 2";
     let cluster = TestCluster::new(Application::Streaming(Commands::new(mapper, reducer)), 1 << 20);
@@ -23,12 +23,12 @@ async fn the_status_has_what_user_code_says_and_buckets_can_be_read_while_the_jo
     let client = Client::new(&url).unwrap();
     let job = cluster.submit(&client).await;
     let _worker = worker(&cluster.folder("w1"), &url);
-    let said = async {
+    let status_shown = async {
         while !client.status().await.unwrap().contains("counting sheep") {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(TIMEOUT, said).await.expect("it is in the status");
+    timeout(TIMEOUT, status_shown).await.expect("it is in the status");
     let outputs = client.map_outputs(job).await.unwrap();
     let records = tokio::task::spawn_blocking(move || {
         let mut records = Vec::new();
@@ -54,7 +54,7 @@ async fn the_status_has_what_user_code_says_and_buckets_can_be_read_while_the_jo
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_reduces_each_map_puts_its_output_in_place() {
+async fn map_only_job_commits_each_output() {
     let application = Application::Streaming(Commands::new("sleep 0.1; sed 's/a/b/'", ""));
     let mut cluster = TestCluster::new(application, 4000);
     cluster.description.reduces = 0;
@@ -64,21 +64,21 @@ async fn without_reduces_each_map_puts_its_output_in_place() {
     let job = cluster.submit(&client).await;
     // One worker leaves midway. Its committed output must remain.
     let first = worker(&cluster.folder("w1"), &url);
-    let begun = async {
+    let first_map_done = async {
         while client.wait(job, Duration::from_millis(20)).await.unwrap().maps.unwrap().done == 0 {}
     };
-    timeout(TIMEOUT, begun).await.expect("a map is done");
+    timeout(TIMEOUT, first_map_done).await.expect("a map is done");
     let _second = worker(&cluster.folder("w2"), &url);
     first.send(()).unwrap();
     let status = ended(&client, job).await;
     assert_eq!((status.state, status.error.as_str()), (1, ""));
-    assert_eq!(status.maps.unwrap().reruns, 0, "what is in place is not lost");
+    assert_eq!(status.maps.unwrap().reruns, 0, "committed output survives its worker");
     let maps = cluster.description.maps.len() as u32;
     let read = |map| std::fs::read(cluster.output.join(output_name(map))).unwrap();
-    let found: Vec<u8> = (0..maps).flat_map(read).collect();
+    let actual: Vec<u8> = (0..maps).flat_map(read).collect();
     let files = list(&[cluster.folder("in.txt").to_str().unwrap()]).unwrap();
-    let alone = cluster.folder("alone");
+    let sequential_output = cluster.folder("alone");
     let program = Jobs::new().program(&cluster.description.application).unwrap();
-    program.sequential_maps(&files, &alone).unwrap();
-    assert!(maps > 3 && found == std::fs::read(alone).unwrap());
+    program.sequential_maps(&files, &sequential_output).unwrap();
+    assert!(maps > 3 && actual == std::fs::read(sequential_output).unwrap());
 }

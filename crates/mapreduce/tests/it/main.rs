@@ -23,11 +23,11 @@ const FIXTURE: &[u8] = include_bytes!("fixture.txt");
 
 /// Creates a directory with a single file, `in.txt`.
 fn folder_with(bytes: &[u8]) -> (tempfile::TempDir, Vec<InputFile>) {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("in.txt");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("in.txt");
     fs::write(&path, bytes).unwrap();
     let files = list(&[path.to_str().unwrap()]).unwrap();
-    (folder, files)
+    (dir, files)
 }
 
 /// Runs a job, and returns its output files in order and its summary.
@@ -52,16 +52,16 @@ fn run_tasks(program: &dyn Program, maps: &[MapTask], reduces: u32) -> (Vec<Vec<
 
 /// Returns all lines in byte order, like `LC_ALL=C sort mr-out-*`.
 fn sorted(outputs: &[Vec<u8>]) -> Vec<u8> {
-    let all = outputs.concat();
-    let mut lines: Vec<&[u8]> = all.split_inclusive(|byte| *byte == b'\n').collect();
+    let combined = outputs.concat();
+    let mut lines: Vec<&[u8]> = combined.split_inclusive(|byte| *byte == b'\n').collect();
     lines.sort_unstable();
     lines.concat()
 }
 
 /// Returns the output of the sequential run.
 fn sequential(program: &dyn Program, files: &[InputFile]) -> Vec<u8> {
-    let folder = tempfile::tempdir().unwrap();
-    let path: &Path = &folder.path().join("out");
+    let dir = tempfile::tempdir().unwrap();
+    let path: &Path = &dir.path().join("out");
     program.sequential(files, path).unwrap();
     fs::read(path).unwrap()
 }

@@ -25,7 +25,7 @@ fn read(url: &str, outputs: u32) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn objects_are_found_by_prefix_and_by_pattern() {
+fn lists_objects_by_prefix_and_pattern() {
     let root = "memory:///found";
     for name in ["a.txt", "b/c.txt", "b/.hidden", "b/d.gz", "_log/e.txt", "z"] {
         place(&format!("{root}/in/{name}")).write(name.as_bytes().to_vec()).unwrap();
@@ -35,7 +35,7 @@ fn objects_are_found_by_prefix_and_by_pattern() {
         let name = |name: &[u8]| String::from_utf8(name.to_vec()).unwrap();
         Ok(files.iter().map(|file| name(&file.name).replace(&format!("{root}/in/"), "")).collect())
     };
-    for (input, found) in [
+    for (input, expected) in [
         ("in", &["a.txt", "b/c.txt", "b/d.gz", "z"][..]),
         ("in/b/", &["b/c.txt", "b/d.gz"]),
         ("in/z", &["z"]),
@@ -43,19 +43,19 @@ fn objects_are_found_by_prefix_and_by_pattern() {
         ("in/**/*.txt", &["_log/e.txt", "a.txt", "b/c.txt"]),
         ("in/?/[cd].*", &["b/c.txt", "b/d.gz"]),
     ] {
-        assert_eq!(names(input).unwrap(), found, "{input}");
+        assert_eq!(names(input).unwrap(), expected, "{input}");
     }
     assert!(names("in/x").unwrap_err().contains("there is no"));
     assert!(names("in/*.zst").unwrap_err().contains("nothing matches"));
 }
 
 #[test]
-fn a_job_reads_and_writes_objects() {
+fn job_reads_and_writes_objects() {
     let url = "memory:///words";
     let text = FIXTURE.repeat(50);
     place(&format!("{url}/in/text")).write(text.clone()).unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("text");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("text");
     std::fs::write(&path, &text).unwrap();
     let expected = |program: &dyn Program| {
         sorted(&[sequential(program, &list(&[path.to_str().unwrap()]).unwrap())])
@@ -78,12 +78,12 @@ fn a_job_reads_and_writes_objects() {
         };
         let destination = Destination::of(output.as_ref()).unwrap();
         assert!(maps.len() > 3 && destination.is_empty().unwrap());
-        let done = run(&job, &Progress::default());
+        let result = run(&job, &Progress::default());
         if name == "failing" {
-            assert!(done.is_err() && destination.is_empty().unwrap());
+            assert!(result.is_err() && destination.is_empty().unwrap());
             continue;
         }
-        done.unwrap();
+        result.unwrap();
         assert!(sorted(&read(&output, 3)) == expected(program));
         destination.remove_outputs(3);
         assert!(destination.is_empty().unwrap());
@@ -91,7 +91,7 @@ fn a_job_reads_and_writes_objects() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn workers_read_objects_and_upload_their_output() {
+async fn workers_read_and_upload_objects() {
     let root = tempfile::tempdir().unwrap();
     let url = format!("file://{}", root.path().display());
     std::fs::create_dir_all(root.path().join("in")).unwrap();
@@ -118,13 +118,13 @@ async fn workers_read_objects_and_upload_their_output() {
         assert_eq!((status.state, status.error.as_str()), (1, ""));
         let program = kontiki_mapreduce::job::registry::Jobs::new().program(&application).unwrap();
         let files = files.clone();
-        let (found, expected) = tokio::task::spawn_blocking(move || {
+        let (actual, expected) = tokio::task::spawn_blocking(move || {
             (sorted(&read(&output, 3)), sorted(&[sequential(&*program, &files)]))
         })
         .await
         .unwrap();
-        assert!(found == expected, "{name}");
+        assert!(actual == expected, "{name}");
     }
-    let left: Vec<_> = std::fs::read_dir(root.path().join("out-index")).unwrap().collect();
-    assert_eq!(left.len(), 3, "nothing but outputs: {left:?}");
+    let entries: Vec<_> = std::fs::read_dir(root.path().join("out-index")).unwrap().collect();
+    assert_eq!(entries.len(), 3, "nothing but outputs: {entries:?}");
 }

@@ -12,14 +12,14 @@ use kontiki_mapreduce::task::Compiled;
 use super::{folder_with, run_tasks, sequential, tasks};
 
 #[test]
-fn the_documented_example_finds_the_longest_line_of_each_first_word() {
-    let (_folder, files) = folder_with(b"b one\na x\nb three\n\na xyz\nb seven\na");
+fn example_finds_longest_lines() {
+    let (_dir, files) = folder_with(b"b one\na x\nb three\n\na xyz\nb seven\na");
     let program = Compiled(example::LongestLine);
-    let expect = "a 5 a xyz\nb 7 b seven\n";
-    assert_eq!(String::from_utf8(sequential(&program, &files)).unwrap(), expect);
+    let expected = "a 5 a xyz\nb 7 b seven\n";
+    assert_eq!(String::from_utf8(sequential(&program, &files)).unwrap(), expected);
     for split_bytes in [1, 9, 1000] {
         let (outputs, _) = run_tasks(&program, &tasks(&files, split_bytes), 1);
-        assert_eq!(String::from_utf8(outputs.concat()).unwrap(), expect);
+        assert_eq!(String::from_utf8(outputs.concat()).unwrap(), expected);
     }
 }
 
@@ -28,18 +28,18 @@ fn the_documented_example_finds_the_longest_line_of_each_first_word() {
 /// To reuse the dependencies that are already built, this uses the whole workspace's features, and
 /// hides the test's environment variables from build scripts that read them, such as ring's.
 fn program() -> PathBuf {
-    let own = std::env::current_exe().unwrap();
-    let profile = own.parent().and_then(Path::parent).unwrap();
+    let test_exe = std::env::current_exe().unwrap();
+    let profile = test_exe.parent().and_then(Path::parent).unwrap();
     let name = match profile.file_name().and_then(|name| name.to_str()) {
         Some("debug") => "dev",
         name => name.unwrap(),
     };
-    let of_this_test = std::env::vars_os().map(|(name, _)| name).filter(|name| {
+    let cargo_variables = std::env::vars_os().map(|(name, _)| name).filter(|name| {
         let name = name.to_string_lossy();
         name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
     });
     let mut build = Command::new(env!("CARGO"));
-    for name in of_this_test {
+    for name in cargo_variables {
         build.env_remove(name);
     }
     let build = build
@@ -53,14 +53,14 @@ fn program() -> PathBuf {
 }
 
 #[test]
-fn the_example_is_driver_worker_and_local_runner() {
-    let folder = tempfile::tempdir().unwrap();
-    let input = folder.path().join("in.txt");
+fn example_runs_in_threads_and_processes() {
+    let dir = tempfile::tempdir().unwrap();
+    let input = dir.path().join("in.txt");
     std::fs::write(&input, "b one\na x\nb three\n\na xyz\nb seven\na").unwrap();
     let program = program();
-    for (name, how) in [("threads", &[][..]), ("processes", &["--processes", "2"])] {
-        let output = folder.path().join(name);
-        let run = Command::new(&program).args(how).arg(&output).arg(&input).output().unwrap();
+    for (name, args) in [("threads", &[][..]), ("processes", &["--processes", "2"])] {
+        let output = dir.path().join(name);
+        let run = Command::new(&program).args(args).arg(&output).arg(&input).output().unwrap();
         assert!(run.status.success(), "{name}: {}", String::from_utf8_lossy(&run.stderr));
         let mut files: Vec<_> =
             std::fs::read_dir(&output).unwrap().map(|entry| entry.unwrap().path()).collect();
@@ -68,8 +68,8 @@ fn the_example_is_driver_worker_and_local_runner() {
         assert_eq!(files.len(), 4, "{files:?}");
         let parts: Vec<String> =
             files.iter().map(|file| std::fs::read_to_string(file).unwrap()).collect();
-        let all = parts.concat();
-        let mut lines: Vec<&str> = all.lines().collect();
+        let combined = parts.concat();
+        let mut lines: Vec<&str> = combined.lines().collect();
         lines.sort_unstable();
         assert_eq!(lines, ["a 5 a xyz", "b 7 b seven"], "{name}");
     }

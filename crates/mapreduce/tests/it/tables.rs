@@ -25,32 +25,32 @@ fn sum() -> Question {
     Question { function: Function::Sum, by: vec!["city".into()], of: Some("amount".into()) }
 }
 
-fn ask(question: &Question, files: &[&[u8]], split_bytes: u64) -> Result<String, String> {
-    ask_with(&Hints::default(), question, files, split_bytes)
+fn ask(query: &Question, files: &[&[u8]], split_bytes: u64) -> Result<String, String> {
+    ask_with(&Hints::default(), query, files, split_bytes)
 }
 
 /// Runs a query over `files`, split into parts of `split_bytes`.
 fn ask_with(
     hints: &Hints,
-    question: &Question,
+    query: &Question,
     files: &[&[u8]],
     split_bytes: u64,
 ) -> Result<String, String> {
-    let folder = tempfile::tempdir().unwrap();
-    let names = (0..files.len()).map(|number| folder.path().join(format!("in-{number}.csv")));
+    let dir = tempfile::tempdir().unwrap();
+    let names = (0..files.len()).map(|number| dir.path().join(format!("in-{number}.csv")));
     let names: Vec<_> = names.map(|path| path.to_str().unwrap().to_owned()).collect();
     for (name, bytes) in names.iter().zip(files) {
         fs::write(name, bytes).unwrap();
     }
-    let whole = |error: &dyn std::error::Error| {
+    let error_chain = |error: &dyn std::error::Error| {
         let causes = std::iter::successors(error.source(), |error| error.source());
-        causes.fold(error.to_string(), |said, cause| format!("{said}: {cause}"))
+        causes.fold(error.to_string(), |message, cause| format!("{message}: {cause}"))
     };
-    let files = list(&names).map_err(|error| whole(&error))?;
+    let files = list(&names).map_err(|error| error_chain(&error))?;
     let mut maps = plan(&files, split_bytes);
     let answer =
-        Answer::plan(question, hints, &files, &mut maps, 2).map_err(|error| whole(&error))?;
-    let work = folder.path().join("_work");
+        Answer::plan(query, hints, &files, &mut maps, 2).map_err(|error| error_chain(&error))?;
+    let work = dir.path().join("_work");
     fs::create_dir(&work).unwrap();
     let job = LocalJob {
         program: &answer,
@@ -59,11 +59,11 @@ fn ask_with(
         workers: 2,
         memory_bytes: 4 << 20,
         skip_bad_records: false,
-        output: folder.path(),
+        output: dir.path(),
         work: &work,
     };
-    run(&job, &Progress::default()).map_err(|error| whole(&error))?;
-    let read = |reduce| fs::read_to_string(folder.path().join(output_name(reduce))).unwrap();
+    run(&job, &Progress::default()).map_err(|error| error_chain(&error))?;
+    let read = |reduce| fs::read_to_string(dir.path().join(output_name(reduce))).unwrap();
     let output = [read(0), read(1)].concat();
     let mut lines: Vec<&str> = output.split_inclusive('\n').collect();
     lines.sort_by_key(|line| line.trim_start_matches('"'));
@@ -75,54 +75,54 @@ fn utf16(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_table_gives_the_same_result_however_it_was_saved() {
+fn result_is_independent_of_export_format() {
     // With a different separator, the quoted comma no longer needs its quotes.
     let cells =
         |separator: &str| CLEAN.replace(", FR", "~ FR").replace(',', separator).replace('~', ",");
     let comma = cells(";").replace('.', ",");
     let forms: &[(&str, Vec<u8>)] = &[
-        ("as it is", CLEAN.into()),
+        ("plain", CLEAN.into()),
         ("Windows", CLEAN.replace('\n', "\r\n").into()),
-        ("an old Mac", CLEAN.replace('\n', "\r").into()),
+        ("CR line endings", CLEAN.replace('\n', "\r").into()),
         ("no newline at the end", CLEAN.trim_end().into()),
-        ("a mark", format!("\u{feff}{CLEAN}").into()),
+        ("byte-order mark", format!("\u{feff}{CLEAN}").into()),
         ("UTF-16", utf16(&CLEAN.replace('\n', "\r\n"))),
-        ("accents apart", CLEAN.replace('ö', "o\u{308}").into()),
+        ("decomposed accents", CLEAN.replace('ö', "o\u{308}").into()),
         ("semicolons", cells(";").into()),
         ("tabs", cells("\t").into()),
-        ("bars", cells("|").into()),
-        ("said to Excel", format!("sep=;\r\n{}", cells(";")).into()),
+        ("pipes", cells("|").into()),
+        ("Excel sep= line", format!("sep=;\r\n{}", cells(";")).into()),
         ("decimal commas", comma.clone().into()),
         ("thousands with points", comma.replace("2029", "2.029").replace("1548", "1.548").into()),
         ("thousands with blanks", comma.replace("2029", "2\u{a0}029").into()),
         ("thousands with commas", CLEAN.replace("2029.5", "\"2,029.5\"").into()),
         ("exponents", CLEAN.replace("2029.5", "2.0295E+03").into()),
         ("blanks", CLEAN.replace(",Köln,", ", Köln ,").replace(",ok", ", \"ok\"").into()),
-        ("other letters", CLEAN.replace("city,amount", " CITY , Amount ").into()),
+        ("header case", CLEAN.replace("city,amount", " CITY , Amount ").into()),
         ("titles", format!("Sales \"2026\n\n{CLEAN}").into()),
         ("groups of columns", format!("what,,how much,\n{CLEAN}").into()),
-        ("rows without anything", CLEAN.replace("2,B", ",,,\n  \n\n2,B").into()),
+        ("empty rows", CLEAN.replace("2,B", ",,,\n  \n\n2,B").into()),
         (
             "a column without a name",
             CLEAN.replace("note\n", "note,\n").replace("ok\n", "ok,\n").into(),
         ),
-        ("the header again", format!("{CLEAN}{}", "id,city,amount,note\n").into()),
+        ("repeated header", format!("{CLEAN}{}", "id,city,amount,note\n").into()),
         ("missing numbers", format!("{CLEAN}7,Köln,NULL,\n8,Köln,,\n9,Köln,n/a,\n").into()),
     ];
     for (form, bytes) in forms {
         for split_bytes in [1 << 20, 60, 17] {
-            let found = ask(&sum(), &[bytes], split_bytes);
-            assert_eq!(found.as_deref(), Ok(RESULT), "{form}, parts of {split_bytes}");
+            let actual = ask(&sum(), &[bytes], split_bytes);
+            assert_eq!(actual.as_deref(), Ok(RESULT), "{form}, parts of {split_bytes}");
         }
     }
 }
 
 #[test]
-fn what_could_be_wrong_is_refused_with_its_place() {
+fn ambiguous_input_is_rejected_with_location() {
     let with = |from: &str, to: &str| CLEAN.replace(from, to).into_bytes();
     let forms: &[(Vec<u8>, &[&str])] = &[
         (with("12.70", "$12.70"), &["line 4", "`$12.70`", "currency"]),
-        (with("12.70", "12.7 kg"), &["line 4", "`12.7 kg`", "is no number"]),
+        (with("12.70", "12.7 kg"), &["line 4", "`12.7 kg`", "is not a number"]),
         (with("12.70", "NaN"), &["line 4", "`NaN`"]),
         (with("12.70", "12,70"), &["line 4", "5 cells", "4 columns"]),
         (
@@ -131,79 +131,79 @@ fn what_could_be_wrong_is_refused_with_its_place() {
         ),
         (with("2,Bergen,12.70,ok", "2,Bergen"), &["line 4", "--fill-rows"]),
         (with("said \"\"no\"\"", "said \"no\""), &["line 5", "closing quote"]),
-        (with("\"a;b\"", "\"a;b"), &["line 8", "nothing closes it"]),
+        (with("\"a;b\"", "\"a;b"), &["line 8", "unterminated"]),
         (with("6,Bergen,0.2,\"a;b\"", "Total:,,3491,"), &["line 8", "--keep-totals"]),
         (with("6,Bergen,0.2,\"a;b\"", ",,3491,"), &["line 8", "--keep-totals"]),
         (with("city", "town"), &["no column `city`", "`town`"]),
         (with("note", "City").to_vec(), &[]),
         (with("id,", "city,"), &["columns 1 and 2"]),
         (with("id,city", "City,CITY"), &["columns 1 and 2"]),
-        (CLEAN.chars().map(|one| one as u8).collect(), &["line 2", "UTF-8", "latin1"]),
+        (CLEAN.chars().map(|c| c as u8).collect(), &["line 2", "UTF-8", "latin1"]),
         (b"city,amount\nKoeln,1.234\n".into(), &["`1.234`", "line 2", "--decimal"]),
         (b"".into(), &["empty"]),
     ];
     for (bytes, expected) in forms {
-        let found = ask(&sum(), &[bytes], 1 << 20);
-        let Err(said) = &found else {
-            assert_eq!((found.as_deref(), expected.len()), (Ok(RESULT), 0));
+        let actual = ask(&sum(), &[bytes], 1 << 20);
+        let Err(message) = &actual else {
+            assert_eq!((actual.as_deref(), expected.len()), (Ok(RESULT), 0));
             continue;
         };
-        assert!(expected.iter().all(|part| said.contains(part)), "{expected:?}: {said}");
+        assert!(expected.iter().all(|part| message.contains(part)), "{expected:?}: {message}");
     }
 }
 
 #[test]
-fn files_in_other_orders_and_forms_go_together() {
+fn combines_files_with_different_layouts() {
     let jsonl = "{\"amount\": 0.25, \"x\": {\"city\": 1}, \"city\": \"K\\u00f6ln\"}\n\
                  {\"city\": \"Bergen\", \"amount\": \"1e1\"}\n{\"city\": null}\n";
-    let turned = "amount;city\n1,5;Bergen\n";
-    let found = ask(&sum(), &[CLEAN.as_bytes(), jsonl.as_bytes()], 50);
+    let reordered = "amount;city\n1,5;Bergen\n";
+    let actual = ask(&sum(), &[CLEAN.as_bytes(), jsonl.as_bytes()], 50);
     let expected = ",\nBergen,23\nKöln,1448.75\n\"Lyon, FR\",2029.5\n";
-    assert_eq!(found.as_deref(), Ok(expected));
-    let said = ask(&sum(), &[CLEAN.as_bytes(), turned.as_bytes()], 50).unwrap_err();
-    assert!(said.contains("in-0.csv") && said.contains("in-1.csv, line 2"), "{said}");
-    let found = ask(&sum(), &[turned.as_bytes(), b"city;amount\nBergen;1.000\n"], 50);
-    assert_eq!(found.as_deref(), Ok("Bergen,1001.5\n"));
+    assert_eq!(actual.as_deref(), Ok(expected));
+    let message = ask(&sum(), &[CLEAN.as_bytes(), reordered.as_bytes()], 50).unwrap_err();
+    assert!(message.contains("in-0.csv") && message.contains("in-1.csv, line 2"), "{message}");
+    let actual = ask(&sum(), &[reordered.as_bytes(), b"city;amount\nBergen;1.000\n"], 50);
+    assert_eq!(actual.as_deref(), Ok("Bergen,1001.5\n"));
 }
 
 #[test]
-fn each_question_has_its_answer() {
-    let asked = |function, by: &[&str], of: Option<&str>| {
+fn computes_each_aggregate() {
+    let result_of = |function, by: &[&str], of: Option<&str>| {
         let by = by.iter().map(|column| (*column).to_owned()).collect();
-        let question = Question { function, by, of: of.map(str::to_owned) };
-        ask(&question, &[CLEAN.as_bytes()], 40).unwrap()
+        let query = Question { function, by, of: of.map(str::to_owned) };
+        ask(&query, &[CLEAN.as_bytes()], 40).unwrap()
     };
-    assert_eq!(asked(Function::Count, &["city"], None), "Bergen,3\nKöln,2\n\"Lyon, FR\",1\n");
-    assert_eq!(asked(Function::Count, &[], None), "6\n");
-    assert_eq!(asked(Function::Average, &[], Some("amount")), "581.833333333333\n");
+    assert_eq!(result_of(Function::Count, &["city"], None), "Bergen,3\nKöln,2\n\"Lyon, FR\",1\n");
+    assert_eq!(result_of(Function::Count, &[], None), "6\n");
+    assert_eq!(result_of(Function::Average, &[], Some("amount")), "581.833333333333\n");
     assert_eq!(
-        asked(Function::Minimum, &["note"], Some("3")),
-        asked(Function::Minimum, &["4"], Some("amount"))
+        result_of(Function::Minimum, &["note"], Some("3")),
+        result_of(Function::Minimum, &["4"], Some("amount"))
     );
-    let greatest = asked(Function::Maximum, &["city", "2"], Some("id"));
+    let greatest = result_of(Function::Maximum, &["city", "2"], Some("id"));
     assert_eq!(greatest, "Bergen,Bergen,6\nKöln,Köln,3\n\"Lyon, FR\",\"Lyon, FR\",4\n");
     let numbered = Question { by: vec!["1".into()], of: Some("2".into()), ..sum() };
     let hints = Hints { decimal: Some(Mark::Comma), has_no_header: true, ..Hints::default() };
-    let found = ask_with(&hints, &numbered, &[b"a;1.234\na;0,5\n"], 5);
-    assert_eq!(found.as_deref(), Ok("a,1234.5\n"));
+    let actual = ask_with(&hints, &numbered, &[b"a;1.234\na;0,5\n"], 5);
+    assert_eq!(actual.as_deref(), Ok("a,1234.5\n"));
 }
 
 #[test]
-fn a_first_row_with_values_is_no_header() {
-    let counted = |by: &[&str]| Question {
+fn numeric_first_row_is_not_a_header() {
+    let count_by = |by: &[&str]| Question {
         function: Function::Count,
         by: by.iter().map(|column| (*column).to_owned()).collect(),
         of: None,
     };
-    for (question, file) in [
-        (counted(&[]), "A,1.5\nB,2.5\n"),
-        (counted(&["1"]), "A,1.5\nB,2.5\n"),
+    for (query, file) in [
+        (count_by(&[]), "A,1.5\nB,2.5\n"),
+        (count_by(&["1"]), "A,1.5\nB,2.5\n"),
         // The column numbers also occur as values in the second row.
-        (counted(&["1", "2"]), "name,2019,2020\na,1,2\n"),
+        (count_by(&["1", "2"]), "name,2019,2020\na,1,2\n"),
     ] {
-        let said = ask(&question, &[file.as_bytes()], 1000).expect_err(file);
-        assert!(said.contains("--no-header"), "{said}");
+        let message = ask(&query, &[file.as_bytes()], 1000).expect_err(file);
+        assert!(message.contains("--no-header"), "{message}");
     }
     let table = "name,what\na;b;c;d;e;f,x\nb,x\n";
-    assert_eq!(ask(&counted(&["2"]), &[table.as_bytes()], 1000).as_deref(), Ok("x,2\n"));
+    assert_eq!(ask(&count_by(&["2"]), &[table.as_bytes()], 1000).as_deref(), Ok("x,2\n"));
 }

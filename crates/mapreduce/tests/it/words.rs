@@ -14,24 +14,24 @@ fn shown(bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_fixture_has_the_words_that_an_independent_program_finds() {
-    let (folder, files) = folder_with(FIXTURE);
+fn fixture_matches_reference_implementation() {
+    let (dir, files) = folder_with(FIXTURE);
     let (outputs, _) = run_tasks(&Compiled(WordCount), &tasks(&files, 1 << 20), 10);
     assert_eq!(shown(&sorted(&outputs)), shown(COUNTS));
-    let found = sequential(&Compiled(WordCount), &files);
-    assert_eq!(shown(&sorted(&[found])), shown(COUNTS));
+    let actual = sequential(&Compiled(WordCount), &files);
+    assert_eq!(shown(&sorted(&[actual])), shown(COUNTS));
     // The index names the file by its input path.
-    let spelled = folder.path().join("in.txt").to_str().unwrap().to_owned();
-    let expect = shown(INDEX).replace("fixture.txt", &spelled);
+    let input_path = dir.path().join("in.txt").to_str().unwrap().to_owned();
+    let expected = shown(INDEX).replace("fixture.txt", &input_path);
     let (outputs, _) = run_tasks(&Compiled(Indexer), &tasks(&files, 1 << 20), 10);
-    assert_eq!(shown(&sorted(&outputs)), expect);
-    let found = sequential(&Compiled(Indexer), &files);
-    assert_eq!(shown(&sorted(&[found])), expect);
+    assert_eq!(shown(&sorted(&outputs)), expected);
+    let actual = sequential(&Compiled(Indexer), &files);
+    assert_eq!(shown(&sorted(&[actual])), expected);
 }
 
 #[test]
-fn each_word_is_in_the_output_of_its_reduce() {
-    let (_folder, files) = folder_with(b"alpha beta gamma delta epsilon zeta eta theta iota kappa");
+fn words_are_hash_partitioned() {
+    let (_dir, files) = folder_with(b"alpha beta gamma delta epsilon zeta eta theta iota kappa");
     let (outputs, _) = run_tasks(&Compiled(WordCount), &tasks(&files, 1 << 20), 10);
     // The partition is the word's FNV-1a hash without its sign bit, modulo 10.
     for (reduce, output) in outputs.iter().enumerate() {

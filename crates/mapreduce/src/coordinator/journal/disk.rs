@@ -122,12 +122,12 @@ mod tests {
     }
 
     #[test]
-    fn only_the_owner_can_read_the_journal() {
+    fn journal_is_owner_only() {
         use std::os::unix::fs::MetadataExt;
-        let folder = tempfile::tempdir().expect("a folder");
-        let (mut journal, _) = DiskJournal::open(folder.path()).expect("it opens");
+        let dir = tempfile::tempdir().expect("temp dir");
+        let (mut journal, _) = DiskJournal::open(dir.path()).expect("opened");
         journal.append(&[record(1)]).expect("written");
-        let path = folder.path().join("journal");
+        let path = dir.path().join("journal");
         assert_eq!(path.metadata().expect("a directory").mode() & 0o077, 0);
         for entry in path.read_dir().expect("a directory") {
             let metadata = entry.expect("an entry").metadata().expect("a file");
@@ -136,12 +136,12 @@ mod tests {
     }
 
     #[test]
-    fn records_are_there_after_a_restart_and_a_checkpoint_takes_their_place() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn records_and_checkpoint_survive_reopen() {
+        let dir = tempfile::tempdir().expect("temp dir");
         let mut expected = Vec::new();
         for round in 0..4 {
-            let (mut journal, found) = DiskJournal::open(folder.path()).expect("it opens");
-            assert_eq!(found, expected);
+            let (mut journal, recovered) = DiskJournal::open(dir.path()).expect("opened");
+            assert_eq!(recovered, expected);
             if round == 2 {
                 expected = vec![record(77)];
                 journal.replace(&expected).expect("written");
@@ -155,10 +155,10 @@ mod tests {
     }
 
     #[test]
-    fn two_processes_do_not_share_a_journal() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let _held = DiskJournal::open(folder.path()).expect("it opens");
-        let second = DiskJournal::open(folder.path()).map(drop);
+    fn second_open_is_locked_out() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let _first = DiskJournal::open(dir.path()).expect("opened");
+        let second = DiskJournal::open(dir.path()).map(drop);
         assert!(matches!(second, Err(JournalError::Open(OpenError::Locked(_)))), "{second:?}");
     }
 }

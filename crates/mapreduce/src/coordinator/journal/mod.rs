@@ -99,14 +99,14 @@ impl AnyJournal {
         }
     }
 
-    /// Compacts a long journal by replacing it with the checkpoint that `known` returns. All
+    /// Compacts a long journal by replacing it with the checkpoint that `checkpoint` returns. All
     /// decisions must already be durable.
     pub(crate) fn compact(
         &mut self,
-        known: impl FnOnce() -> Vec<Record>,
+        checkpoint: impl FnOnce() -> Vec<Record>,
     ) -> Result<(), JournalError> {
         match self {
-            Self::Store(journal) if journal.is_long() => journal.compact(&known()),
+            Self::Store(journal) if journal.is_long() => journal.compact(&checkpoint()),
             _ => Ok(()),
         }
     }

@@ -94,21 +94,21 @@ impl JournalLocation {
         &self,
         client: &Client,
     ) -> Result<Option<(Seat, Bytes, Version)>, SeatReadError> {
-        let found = match client.get(self.seat()).await {
-            Ok(found) => found,
+        let entry = match client.get(self.seat()).await {
+            Ok(entry) => entry,
             Err(error) if is_transient(&error) => {
                 return Err(SeatReadError::Transient(to_io_error(&error)));
             }
             Err(error) => return Err(SeatReadError::Fatal(self.failed(to_io_error(&error)))),
         };
-        let Some(found) = found else { return Ok(None) };
-        let seat: Seat = serde_json::from_slice(&found.value)
+        let Some(entry) = entry else { return Ok(None) };
+        let seat: Seat = serde_json::from_slice(&entry.value)
             .map_err(|error| SeatReadError::Fatal(self.failed(error.into())))?;
         if seat.format != FORMAT {
-            let why = format!("unsupported journal format {}, expected {FORMAT}", seat.format);
-            return Err(SeatReadError::Fatal(self.failed(std::io::Error::other(why))));
+            let message = format!("unsupported journal format {}, expected {FORMAT}", seat.format);
+            return Err(SeatReadError::Fatal(self.failed(std::io::Error::other(message))));
         }
-        Ok(Some((seat, found.value, found.version)))
+        Ok(Some((seat, entry.value, entry.version)))
     }
 }
 
@@ -145,35 +145,35 @@ impl StoreJournal {
         let name = String::from_utf8_lossy(url).into_owned();
         let failed = |source| JournalError::Store { url: name.clone(), source };
         let store = StoreUrl::parse(url).map_err(failed)?;
-        let place = JournalLocation { url: name.clone(), store };
-        let client = place.client().await?;
+        let location = JournalLocation { url: name.clone(), store };
+        let client = location.client().await?;
         let owner = format!("{:016x}", random_u64().map_err(failed)?);
-        let mut seen = (Version::ABSENT, now());
-        let mut known = String::new();
+        let mut last_change = (Version::ABSENT, now());
+        let mut last_owner = String::new();
         loop {
-            let found = match place.read_seat(&client).await {
-                Ok(found) => found,
+            let current = match location.read_seat(&client).await {
+                Ok(current) => current,
                 Err(SeatReadError::Transient(error)) => {
                     tracing::warn!(%error, journal = name, "cannot read the leader election key");
                     // The leader may have renewed the seat unobserved, so restart the timer.
-                    seen.1 = now();
+                    last_change.1 = now();
                     sleep(POLL_INTERVAL).await;
                     continue;
                 }
                 Err(SeatReadError::Fatal(error)) => return Err(error),
             };
-            let version = found.as_ref().map_or(Version::ABSENT, |(_, _, version)| *version);
-            if version != seen.0 {
-                seen = (version, now());
+            let version = current.as_ref().map_or(Version::ABSENT, |(_, _, version)| *version);
+            if version != last_change.0 {
+                last_change = (version, now());
             }
-            let (first, next) = match &found {
+            let (first, next) = match &current {
                 None => (0, 0),
                 Some((seat, _, _)) => {
                     let interval = Duration::from_millis(seat.takeover_ms);
-                    if !seat.owner.is_empty() && now().since(seen.1) < interval {
-                        if known != seat.owner {
+                    if !seat.owner.is_empty() && now().since(last_change.1) < interval {
+                        if last_owner != seat.owner {
                             on_leader(&seat.address);
-                            known.clone_from(&seat.owner);
+                            last_owner.clone_from(&seat.owner);
                         }
                         sleep(POLL_INTERVAL).await;
                         continue;
@@ -184,9 +184,9 @@ impl StoreJournal {
             let takeover_ms = takeover.as_millis() as u64;
             let (owner, address) = (owner.clone(), address.to_owned());
             let seat = Seat { format: FORMAT, owner, address, takeover_ms, beat: 0, first, next };
-            let (place, client) = (place.clone(), client.clone());
+            let (location, client) = (location.clone(), client.clone());
             let mut journal = Self {
-                place,
+                place: location,
                 client,
                 seat: seat.clone(),
                 version,
@@ -214,8 +214,8 @@ impl StoreJournal {
             while let Some((length, after)) = rest.split_first_chunk() {
                 let length = u32::from_le_bytes(*length) as usize;
                 let Some((record, after)) = after.split_at_checked(length) else {
-                    let why = std::io::Error::other(format!("batch {batch} is truncated"));
-                    return Err(self.place.failed(why));
+                    let message = std::io::Error::other(format!("batch {batch} is truncated"));
+                    return Err(self.place.failed(message));
                 };
                 records.push(Record::decode(record).map_err(failed)?);
                 rest = after;
@@ -227,10 +227,10 @@ impl StoreJournal {
     async fn read_batch(&self, batch: u64) -> Result<Vec<u8>, JournalError> {
         let mut bytes = Vec::new();
         for part in 0.. {
-            let found = self.client.get(self.place.part(batch, part)).await;
-            let found = found.map_err(|error| self.place.failed(to_io_error(&error)))?;
-            let found = found.map(|found| found.value);
-            match found.as_deref().and_then(<[u8]>::split_first) {
+            let entry = self.client.get(self.place.part(batch, part)).await;
+            let entry = entry.map_err(|error| self.place.failed(to_io_error(&error)))?;
+            let entry = entry.map(|entry| entry.value);
+            match entry.as_deref().and_then(<[u8]>::split_first) {
                 Some((is_last, content)) => {
                     bytes.extend_from_slice(content);
                     if *is_last == 1 {
@@ -238,8 +238,8 @@ impl StoreJournal {
                     }
                 }
                 None => {
-                    let why = format!("part {part} of batch {batch} is missing");
-                    return Err(self.place.failed(std::io::Error::other(why)));
+                    let message = format!("part {part} of batch {batch} is missing");
+                    return Err(self.place.failed(std::io::Error::other(message)));
                 }
             }
         }
@@ -248,26 +248,27 @@ impl StoreJournal {
 
     /// Replaces the journal's content with `records`, then deletes the old batches.
     pub(crate) async fn replace(&mut self, records: &[Record]) -> Result<(), JournalError> {
-        let before = self.seat.first..self.seat.next;
+        let old_batches = self.seat.first..self.seat.next;
         self.append_batch(records, true).await?;
-        let mut batches: Vec<u64> = before.collect();
+        let mut batches: Vec<u64> = old_batches.collect();
         // The part counts are unknown, so delete part 0 of every batch, then part 1 of the batches
         // that had a part 0, and so on.
         for part in 0.. {
-            let mut had = Vec::new();
-            for some in batches.chunks(DELETE_BATCH_KEYS) {
+            let mut remaining = Vec::new();
+            for chunk in batches.chunks(DELETE_BATCH_KEYS) {
                 let key = |batch: &u64| self.place.part(*batch, part);
-                let deletes = some.iter().map(|batch| Op::Delete { key: key(batch) });
+                let deletes = chunk.iter().map(|batch| Op::Delete { key: key(batch) });
                 // Best effort: leftover parts are harmless.
                 let results = self.client.batch(deletes).await.unwrap_or_default();
-                let found = |result: &OpResult| matches!(result, OpResult::Delete { found: true });
-                let there = some.iter().zip(&results).filter(|(_, result)| found(result));
-                had.extend(there.map(|(batch, _)| *batch));
+                let was_deleted =
+                    |result: &OpResult| matches!(result, OpResult::Delete { found: true });
+                let deleted = chunk.iter().zip(&results).filter(|(_, result)| was_deleted(result));
+                remaining.extend(deleted.map(|(batch, _)| *batch));
             }
-            if had.is_empty() {
+            if remaining.is_empty() {
                 break;
             }
-            batches = had;
+            batches = remaining;
         }
         Ok(())
     }
@@ -282,14 +283,18 @@ impl StoreJournal {
         wait_for(self, async |journal| journal.replace(records).await)
     }
 
-    async fn append_batch(&mut self, records: &[Record], only: bool) -> Result<(), JournalError> {
+    async fn append_batch(
+        &mut self,
+        records: &[Record],
+        is_checkpoint: bool,
+    ) -> Result<(), JournalError> {
         let mut bytes = Vec::new();
         for record in records {
             let record = record.encode();
             bytes.extend_from_slice(&(record.len() as u32).to_le_bytes());
             bytes.extend_from_slice(&record);
         }
-        if only {
+        if is_checkpoint {
             (self.replaced_bytes, self.appended_bytes) = (bytes.len(), 0);
         } else {
             self.appended_bytes += bytes.len();
@@ -304,7 +309,7 @@ impl StoreJournal {
             if is_last {
                 // The commit point: the batch joins the journal with its last part.
                 seat.next = batch + 1;
-                if only {
+                if is_checkpoint {
                     seat.first = batch;
                 }
             }
@@ -313,24 +318,24 @@ impl StoreJournal {
         Ok(())
     }
 
-    /// Atomically executes `ops` and sets the seat to `to` with the next beat, provided that this
-    /// coordinator still holds the seat.
-    async fn write(&mut self, to: Seat, ops: Vec<Op>) -> Result<(), JournalError> {
-        let to = Seat { beat: self.seat.beat + 1, ..to };
+    /// Atomically executes `ops` and sets the seat to `new_seat` with the next beat, provided that
+    /// this coordinator still holds the seat.
+    async fn write(&mut self, new_seat: Seat, ops: Vec<Op>) -> Result<(), JournalError> {
+        let new_seat = Seat { beat: self.seat.beat + 1, ..new_seat };
         let value: Bytes =
-            serde_json::to_vec(&to).map_err(|error| self.place.failed(error.into()))?.into();
+            serde_json::to_vec(&new_seat).map_err(|error| self.place.failed(error.into()))?.into();
         let mut ops = ops;
         ops.push(Op::Set { key: self.place.seat(), value: value.clone() });
-        let first = now();
+        let first_try = now();
         loop {
-            let begun = now();
+            let start = now();
             let compare = [Compare::version(self.place.seat(), self.version)];
-            let why = match self.client.transaction(compare, ops.clone()).await {
+            let retry_error = match self.client.transaction(compare, ops.clone()).await {
                 Ok(Some(results)) => {
                     if let Some(OpResult::Set(version)) = results.last() {
                         self.version = *version;
                     }
-                    (self.seat, self.confirmed) = (to, begun);
+                    (self.seat, self.confirmed) = (new_seat, start);
                     return Ok(());
                 }
                 Ok(None) => None,
@@ -339,9 +344,9 @@ impl StoreJournal {
             };
             // An earlier try of this write may have succeeded, so read the seat to find out.
             match self.place.read_seat(&self.client).await {
-                Ok(Some((_, found, version))) if found == value => {
+                Ok(Some((_, current, version))) if current == value => {
                     self.version = version;
-                    (self.seat, self.confirmed) = (to, first);
+                    (self.seat, self.confirmed) = (new_seat, first_try);
                     return Ok(());
                 }
                 Ok(Some((_, _, version))) if version == self.version => {}
@@ -349,14 +354,14 @@ impl StoreJournal {
                 Ok(Some((seat, _, _))) => return Err(JournalError::Deposed { by: seat.address }),
                 Ok(None) => return Err(JournalError::Deposed { by: "unknown".to_owned() }),
                 Err(SeatReadError::Transient(error))
-                    if now().since(first) > UNAVAILABLE_TIMEOUT =>
+                    if now().since(first_try) > UNAVAILABLE_TIMEOUT =>
                 {
                     return Err(self.place.failed(error));
                 }
                 Err(SeatReadError::Transient(_)) => {}
                 Err(SeatReadError::Fatal(error)) => return Err(error),
             }
-            if let Some(error) = why {
+            if let Some(error) = retry_error {
                 tracing::warn!(%error, journal = self.place.url, "journal write failed, retrying");
             }
             sleep(RETRY_DELAY).await;
@@ -394,11 +399,11 @@ fn wait_for(
     journal: &mut StoreJournal,
     call: impl AsyncFnOnce(&mut StoreJournal) -> Result<(), JournalError>,
 ) -> Result<(), JournalError> {
-    let mut done = Ok(());
-    let run = block_on(async {
-        done = call(journal).await;
+    let mut result = Ok(());
+    let outcome = block_on(async {
+        result = call(journal).await;
         Ok(())
     });
-    run.map_err(|error| journal.place.failed(error))?;
-    done
+    outcome.map_err(|error| journal.place.failed(error))?;
+    result
 }

@@ -9,18 +9,19 @@ use kontiki_schedule::{
 
 use super::generated as wire;
 
-pub(crate) fn attempt_to(of: &AttemptRef) -> wire::Attempt {
+pub(crate) fn attempt_to(attempt: &AttemptRef) -> wire::Attempt {
     wire::Attempt {
-        job: of.job.0,
-        reduce: of.task.phase == schedule::Phase::Reduce,
-        number: of.task.number,
-        attempt: of.attempt.0,
+        job: attempt.job.0,
+        reduce: attempt.task.phase == schedule::Phase::Reduce,
+        number: attempt.task.number,
+        attempt: attempt.attempt.0,
     }
 }
 
-pub(crate) fn attempt_from(of: &wire::Attempt) -> AttemptRef {
-    let task = if of.reduce { TaskId::reduce(of.number) } else { TaskId::map(of.number) };
-    AttemptRef { job: JobId(of.job), task, attempt: AttemptId(of.attempt) }
+pub(crate) fn attempt_from(attempt: &wire::Attempt) -> AttemptRef {
+    let task =
+        if attempt.reduce { TaskId::reduce(attempt.number) } else { TaskId::map(attempt.number) };
+    AttemptRef { job: JobId(attempt.job), task, attempt: AttemptId(attempt.attempt) }
 }
 
 pub(crate) fn counters_to(counters: &schedule::Counters) -> Vec<wire::Counter> {
@@ -40,8 +41,8 @@ pub(crate) fn counters_from(list: &[wire::Counter]) -> schedule::Counters {
     counters
 }
 
-pub(crate) fn sign_to(sign: &schedule::Sign) -> wire::Sign {
-    let running = sign.running.iter().map(|running| wire::Running {
+pub(crate) fn sign_to(heartbeat: &schedule::Sign) -> wire::Sign {
+    let running = heartbeat.running.iter().map(|running| wire::Running {
         attempt: Some(attempt_to(&running.attempt)),
         progress: running.progress,
         permille: u32::from(running.permille),
@@ -49,15 +50,15 @@ pub(crate) fn sign_to(sign: &schedule::Sign) -> wire::Sign {
         status: running.status.clone(),
     });
     wire::Sign {
-        worker: sign.worker.0,
-        life: sign.life.0,
-        sequence: sign.sequence,
+        worker: heartbeat.worker.0,
+        life: heartbeat.life.0,
+        sequence: heartbeat.sequence,
         running: running.collect(),
     }
 }
 
-pub(crate) fn sign_from(sign: &wire::Sign) -> Option<schedule::Sign> {
-    let running = sign.running.iter().map(|running| {
+pub(crate) fn sign_from(heartbeat: &wire::Sign) -> Option<schedule::Sign> {
+    let running = heartbeat.running.iter().map(|running| {
         Some(schedule::Running {
             attempt: attempt_from(running.attempt.as_ref()?),
             progress: running.progress,
@@ -67,21 +68,24 @@ pub(crate) fn sign_from(sign: &wire::Sign) -> Option<schedule::Sign> {
         })
     });
     Some(schedule::Sign {
-        worker: WorkerId(sign.worker),
-        life: WorkerEpoch(sign.life),
-        sequence: sign.sequence,
+        worker: WorkerId(heartbeat.worker),
+        life: WorkerEpoch(heartbeat.life),
+        sequence: heartbeat.sequence,
         running: running.collect::<Option<_>>()?,
     })
 }
 
-pub(crate) fn held_to(held: &schedule::Held) -> wire::Held {
-    wire::Held { attempt: Some(attempt_to(&held.attempt)), counters: counters_to(&held.counters) }
+pub(crate) fn held_to(output: &schedule::Held) -> wire::Held {
+    wire::Held {
+        attempt: Some(attempt_to(&output.attempt)),
+        counters: counters_to(&output.counters),
+    }
 }
 
-pub(crate) fn held_from(held: &wire::Held) -> Option<schedule::Held> {
+pub(crate) fn held_from(output: &wire::Held) -> Option<schedule::Held> {
     Some(schedule::Held {
-        attempt: attempt_from(held.attempt.as_ref()?),
-        counters: counters_from(&held.counters),
+        attempt: attempt_from(output.attempt.as_ref()?),
+        counters: counters_from(&output.counters),
     })
 }
 
@@ -114,9 +118,9 @@ pub(crate) fn report_to(report: &Report) -> wire::report_request::Report {
     use wire::report_request::Report as Wire;
     let counters = |counters| wire::Counters { counters: counters_to(counters) };
     match report {
-        Report::MapDone(done) => Wire::MapDone(counters(done)),
+        Report::MapDone(report_counters) => Wire::MapDone(counters(report_counters)),
         Report::Ready => Wire::Ready(wire::Empty {}),
-        Report::Committed(done) => Wire::Committed(counters(done)),
+        Report::Committed(report_counters) => Wire::Committed(counters(report_counters)),
         Report::ProbePassed => Wire::ProbePassed(wire::Empty {}),
         Report::Failed(failure) => {
             use wire::failure::Cause as WireCause;
@@ -140,9 +144,11 @@ pub(crate) fn report_to(report: &Report) -> wire::report_request::Report {
 pub(crate) fn report_from(report: wire::report_request::Report) -> Option<Report> {
     use wire::report_request::Report as Wire;
     Some(match report {
-        Wire::MapDone(done) => Report::MapDone(counters_from(&done.counters)),
+        Wire::MapDone(report_counters) => Report::MapDone(counters_from(&report_counters.counters)),
         Wire::Ready(_) => Report::Ready,
-        Wire::Committed(done) => Report::Committed(counters_from(&done.counters)),
+        Wire::Committed(report_counters) => {
+            Report::Committed(counters_from(&report_counters.counters))
+        }
         Wire::ProbePassed(_) => Report::ProbePassed,
         Wire::Failed(failure) => {
             use wire::failure::Cause as WireCause;
@@ -187,7 +193,7 @@ pub(crate) fn status_to(status: &schedule::JobStatus) -> wire::JobStatus {
     let (state, error) = match &status.outcome {
         None => (0, String::new()),
         Some(Outcome::Done) => (1, String::new()),
-        Some(Outcome::Failed(why)) => (2, why.clone()),
+        Some(Outcome::Failed(message)) => (2, message.clone()),
         Some(Outcome::Cancelled) => (3, "cancelled".to_owned()),
     };
     let phase = |phase: &schedule::PhaseStatus| wire::Phase {

@@ -13,27 +13,27 @@ const ITSELF: char = '~';
 
 /// Escapes a key.
 pub(super) fn escape_key(key: &str) -> String {
-    let mut spelled = String::with_capacity(key.len());
+    let mut escaped = String::with_capacity(key.len());
     let last = key.split('/').count() - 1;
     for (number, part) in key.split('/').enumerate() {
         if number > 0 {
-            spelled.push('/');
+            escaped.push('/');
         }
-        for (at, char) in part.char_indices() {
-            let is_first = number == 0 && at == 0;
-            let is_last = number == last && at + char.len_utf8() == part.len();
+        for (offset, char) in part.char_indices() {
+            let is_first = number == 0 && offset == 0;
+            let is_last = number == last && offset + char.len_utf8() == part.len();
             match char {
-                ESCAPE => spelled.extend([ESCAPE, ITSELF]),
-                ' ' if is_first || is_last => spelled.extend([ESCAPE, other(' ')]),
-                char if char.is_ascii_control() => spelled.extend([ESCAPE, other(char)]),
-                char => spelled.push(char),
+                ESCAPE => escaped.extend([ESCAPE, ITSELF]),
+                ' ' if is_first || is_last => escaped.extend([ESCAPE, other(' ')]),
+                char if char.is_ascii_control() => escaped.extend([ESCAPE, other(char)]),
+                char => escaped.push(char),
             }
         }
         if matches!(part, "" | "." | "..") && !key.is_empty() {
-            spelled.extend([ESCAPE, NOTHING]);
+            escaped.extend([ESCAPE, NOTHING]);
         }
     }
-    spelled
+    escaped
 }
 
 /// Maps a control character or space to its printable escape code, and back.
@@ -52,9 +52,9 @@ pub(super) fn decode_escape(code: char) -> Option<char> {
 }
 
 /// Unescapes a key.
-pub(super) fn read(spelled: &str) -> String {
-    let mut key = String::with_capacity(spelled.len());
-    let mut chars = spelled.chars();
+pub(super) fn read(escaped: &str) -> String {
+    let mut key = String::with_capacity(escaped.len());
+    let mut chars = escaped.chars();
     while let Some(char) = chars.next() {
         match char {
             ESCAPE => key.extend(chars.next().and_then(decode_escape)),
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ordinary_keys_are_spelled_as_they_are() {
+    fn ordinary_keys_are_not_escaped() {
         for key in ["", "a", "a/b c/d.gz", "part#1", "50%?", "\u{e4}/..."] {
             assert_eq!(escape_key(key), key);
         }
@@ -80,13 +80,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_key_has_a_spelling_of_its_own(
+        fn escaping_round_trips(
             chars in prop::collection::vec(prop::sample::select(vec!['/', '.', ' ', 'a', '\n', '\0', ESCAPE, '!', '~', '\u{7f}', '%', '\u{e4}']), 1..12),
         ) {
             let key: String = chars.into_iter().collect();
             let spelled = escape_key(&key);
             prop_assert_eq!(read(&spelled), key.clone());
-            let path = Path::parse(&spelled).expect("the library takes it");
+            let path = Path::parse(&spelled).expect("valid path");
             prop_assert_eq!(path.as_ref(), &spelled);
         }
     }

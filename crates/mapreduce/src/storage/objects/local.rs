@@ -16,19 +16,19 @@ pub(super) fn path_of(url: &[u8]) -> Option<io::Result<PathBuf>> {
     let rest = url.strip_prefix(b"file://")?;
     let path = rest.strip_prefix(b"localhost").unwrap_or(rest);
     let mut parts = path.split(|byte| *byte == b'/');
-    let why = if !path.starts_with(b"/") {
+    let message = if !path.starts_with(b"/") {
         "the path after file:// must start with a slash"
     } else if parts.any(|part| part == b"." || part == b"..") {
         "a key must not contain `.` or `..` segments"
     } else {
         return Some(Ok(PathBuf::from(std::ffi::OsString::from_vec(path.to_vec()))));
     };
-    Some(Err(io::Error::new(io::ErrorKind::InvalidInput, why)))
+    Some(Err(io::Error::new(io::ErrorKind::InvalidInput, message)))
 }
 
 pub(super) fn length(path: &Path) -> io::Result<Option<u64>> {
     match fs::metadata(path) {
-        Ok(found) => Ok(Some(found.len()).filter(|_| found.is_file())),
+        Ok(metadata) => Ok(Some(metadata.len()).filter(|_| metadata.is_file())),
         Err(error) if is_absent(&error) => Ok(None),
         Err(error) => Err(error),
     }
@@ -39,8 +39,8 @@ fn is_absent(error: &io::Error) -> bool {
 }
 
 /// Recursively lists the files under a directory, with their lengths.
-pub(super) fn list(folder: &Path, found: &mut Vec<(Vec<u8>, u64)>) -> io::Result<()> {
-    let entries = match fs::read_dir(folder) {
+pub(super) fn list(dir: &Path, objects: &mut Vec<(Vec<u8>, u64)>) -> io::Result<()> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if is_absent(&error) => return Ok(()),
         entries => entries?,
     };
@@ -50,9 +50,9 @@ pub(super) fn list(folder: &Path, found: &mut Vec<(Vec<u8>, u64)>) -> io::Result
             continue;
         }
         match fs::metadata(&path) {
-            Ok(of) if of.is_dir() => list(&path, found)?,
-            Ok(of) if of.is_file() => {
-                found.push(([b"file://", path.as_os_str().as_bytes()].concat(), of.len()));
+            Ok(metadata) if metadata.is_dir() => list(&path, objects)?,
+            Ok(metadata) if metadata.is_file() => {
+                objects.push(([b"file://", path.as_os_str().as_bytes()].concat(), metadata.len()));
             }
             // Skip special files, such as sockets, and dangling symlinks.
             Ok(_) => {}
@@ -76,11 +76,11 @@ pub(crate) struct Upload {
 impl Upload {
     /// Copies `file` to a hidden temporary file next to `path`, and syncs it.
     pub(super) fn new(file: &Path, path: &Path) -> io::Result<Self> {
-        let folder = path.parent().unwrap_or(Path::new("/"));
-        make_folder(folder)?;
+        let dir = path.parent().unwrap_or(Path::new("/"));
+        make_folder(dir)?;
         let number = kontiki_wal::random_u64()?;
         let name = [UPLOAD, format!("{number:016x}").as_bytes()].concat();
-        let temporary = folder.join(std::ffi::OsStr::from_bytes(&name));
+        let temporary = dir.join(std::ffi::OsStr::from_bytes(&name));
         // From here on, `Drop` removes the temporary file on any error.
         let upload = Self { temporary, path: path.to_path_buf() };
         fs::copy(file, &upload.temporary)?;
@@ -103,8 +103,8 @@ impl Drop for Upload {
 }
 
 /// Removes the uploads left by killed processes. No upload to the directory may be in progress.
-pub(super) fn remove_stale_uploads(folder: &Path) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+pub(super) fn remove_stale_uploads(dir: &Path) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         if is_upload(&entry.path()) {
             // Best effort: a leftover upload is never listed as an object.
             let _ = fs::remove_file(entry.path());

@@ -35,10 +35,10 @@ pub(super) struct Connector {
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        let patient = options.clone().with_timeout(COMPLETION_TIMEOUT);
+        let completion_options = options.clone().with_timeout(COMPLETION_TIMEOUT);
         Ok(HttpClient::new(S3Middleware {
             quick: ReqwestConnector::default().connect(options)?,
-            patient: ReqwestConnector::default().connect(&patient)?,
+            patient: ReqwestConnector::default().connect(&completion_options)?,
             credentials: Arc::clone(&self.credentials),
             has_answered: AtomicBool::new(false),
             first_failure: OnceLock::new(),
@@ -67,8 +67,8 @@ impl HttpService for S3Middleware {
     }
 }
 
-fn refused(why: &'static str) -> HttpError {
-    HttpError::new(HttpErrorKind::Unknown, io::Error::other(why))
+fn refused(message: &'static str) -> HttpError {
+    HttpError::new(HttpErrorKind::Unknown, io::Error::other(message))
 }
 
 impl S3Middleware {
@@ -79,9 +79,9 @@ impl S3Middleware {
         }
         let method = request.method().as_str();
         let (_, query) = uri.split_once('?').unwrap_or_default();
-        let lists = method == "GET" && query.contains("list-type=2");
-        let completes = method == "POST" && query.contains("uploadId=");
-        let client = if completes { &self.patient } else { &self.quick };
+        let is_list = method == "GET" && query.contains("list-type=2");
+        let is_completion = method == "POST" && query.contains("uploadId=");
+        let client = if is_completion { &self.patient } else { &self.quick };
         let mut response =
             client.execute(request).await.map_err(|error| self.first_contact(error))?;
         self.has_answered.store(true, Relaxed);
@@ -89,7 +89,7 @@ impl S3Middleware {
             // `object_store` retries every 5xx status, but this one is permanent.
             *response.status_mut() = StatusCode::BAD_REQUEST;
         }
-        if !lists || !response.status().is_success() {
+        if !is_list || !response.status().is_success() {
             return Ok(response);
         }
         let (head, body) = response.into_parts();
@@ -137,12 +137,13 @@ impl S3Middleware {
 
 /// Returns the URI with its key unescaped, or `None` if it contains no escape sequences.
 fn uri_of_key(uri: &str) -> Option<String> {
-    let mark: String = ESCAPE.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect();
-    let mut parts = uri.split(&mark);
-    let mut found = parts.next()?.to_owned();
-    let mut is_other = false;
+    let encoded_escape: String =
+        ESCAPE.to_string().bytes().map(|byte| format!("%{byte:02X}")).collect();
+    let mut parts = uri.split(&encoded_escape);
+    let mut decoded = parts.next()?.to_owned();
+    let mut has_escapes = false;
     for part in parts {
-        is_other = true;
+        has_escapes = true;
         let (code, rest) = match part.strip_prefix('%') {
             Some(hex) => {
                 let (hex, rest) = hex.split_at_checked(2)?;
@@ -151,32 +152,32 @@ fn uri_of_key(uri: &str) -> Option<String> {
             None => (part.chars().next()?, part.get(1..)?),
         };
         let bytes = decode_escape(code).map(String::from).unwrap_or_default();
-        found.extend(bytes.bytes().map(|byte| format!("%{byte:02X}")));
-        found.push_str(rest);
+        decoded.extend(bytes.bytes().map(|byte| format!("%{byte:02X}")));
+        decoded.push_str(rest);
     }
-    is_other.then_some(found)
+    has_escapes.then_some(decoded)
 }
 
 /// Escapes the keys in a listing response, so that `object_store` accepts them.
 fn escape_listing(list: &str) -> String {
-    let mut spelled = String::with_capacity(list.len());
+    let mut escaped = String::with_capacity(list.len());
     let mut rest = list;
     while let Some((before, after)) = rest.split_once("<Key>") {
         let (key, after) = after.split_once("</Key>").unwrap_or((after, ""));
-        spelled.push_str(before);
-        spelled.push_str("<Key>");
-        spelled.push_str(&escape_key(&with_controls(key)));
-        spelled.push_str("</Key>");
+        escaped.push_str(before);
+        escaped.push_str("<Key>");
+        escaped.push_str(&escape_key(&with_controls(key)));
+        escaped.push_str("</Key>");
         rest = after;
     }
-    spelled.push_str(rest);
-    spelled
+    escaped.push_str(rest);
+    escaped
 }
 
 /// Decodes the XML character references that stand for control characters.
 fn with_controls(text: &str) -> String {
     let mut parts = text.split("&#");
-    let mut found = parts.next().unwrap_or_default().to_owned();
+    let mut decoded = parts.next().unwrap_or_default().to_owned();
     for part in parts {
         let number = part.split_once(';').and_then(|(number, rest)| {
             let number = match number.strip_prefix(['x', 'X']) {
@@ -187,16 +188,16 @@ fn with_controls(text: &str) -> String {
         });
         match number {
             Some((control, rest)) => {
-                found.push(control);
-                found.push_str(rest);
+                decoded.push(control);
+                decoded.push_str(rest);
             }
             None => {
-                found.push_str("&#");
-                found.push_str(part);
+                decoded.push_str("&#");
+                decoded.push_str(part);
             }
         }
     }
-    found
+    decoded
 }
 
 #[cfg(test)]
@@ -204,13 +205,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn listed_keys_come_back_as_they_are_in_requests() {
+    fn listed_keys_round_trip_to_uris() {
         let list = "<A><Key>a//b&amp;c</Key><Key>x&#xA;&#38;</Key><Key>d/</Key></A>";
-        let spelled = escape_listing(list);
+        let escaped = escape_listing(list);
         let keys: Vec<&str> =
-            spelled.split("<Key>").skip(1).filter_map(|key| key.split("</Key>").next()).collect();
+            escaped.split("<Key>").skip(1).filter_map(|key| key.split("</Key>").next()).collect();
         assert_eq!(keys.len(), 3);
-        for (key, expect) in keys.iter().zip(["a//b&amp;c", "x%0A&#38;", "d/"]) {
+        for (key, expected) in keys.iter().zip(["a//b&amp;c", "x%0A&#38;", "d/"]) {
             let encoded: String = key
                 .chars()
                 .map(|char| match char {
@@ -219,7 +220,7 @@ mod tests {
                     char => char.to_string(),
                 })
                 .collect();
-            assert_eq!(uri_of_key(&encoded).expect("it was spelled"), expect);
+            assert_eq!(uri_of_key(&encoded).expect("has escapes"), expected);
         }
         assert_eq!(uri_of_key("http://host/bucket/a?prefix=b"), None);
     }

@@ -70,20 +70,20 @@ fn store(root: &str) -> io::Result<Store> {
     if let Some(store) = stores.get(root) {
         return Ok(Arc::clone(store));
     }
-    let made: Store = match root {
+    let client: Store = match root {
         "memory://" => Arc::new(InMemory::new()),
         other => match other.split_once("://") {
             #[cfg(feature = "s3")]
             Some(("s3" | "s3a" | "s3n", bucket)) => s3::open(bucket)?,
             _ => {
-                let known = if cfg!(feature = "s3") { " and s3://BUCKET" } else { "" };
-                let why = format!("there is no access to {other}, only to file:///PATH{known}");
-                return Err(io::Error::new(io::ErrorKind::Unsupported, why));
+                let s3_hint = if cfg!(feature = "s3") { " or s3://BUCKET" } else { "" };
+                let message = format!("no access to {other}: expected file:///PATH{s3_hint}");
+                return Err(io::Error::new(io::ErrorKind::Unsupported, message));
             }
         },
     };
-    stores.insert(root.to_owned(), Arc::clone(&made));
-    Ok(made)
+    stores.insert(root.to_owned(), Arc::clone(&client));
+    Ok(client)
 }
 
 /// A location in an object store: an object or a prefix.
@@ -115,16 +115,16 @@ impl Place {
         Self::with(url, |key| key)
     }
 
-    fn with(url: &[u8], key_of: impl FnOnce(&str) -> &str) -> io::Result<Self> {
+    fn with(url: &[u8], normalize_key: impl FnOnce(&str) -> &str) -> io::Result<Self> {
         if let Some(path) = local::path_of(url) {
             return path.map(Backend::Folder).map(Self);
         }
-        let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+        let invalid = |message: String| io::Error::new(io::ErrorKind::InvalidInput, message);
         let text = std::str::from_utf8(url).map_err(|_| invalid("URL is not UTF-8".into()))?;
         let (scheme, rest) = text.split_once("://").ok_or_else(|| invalid("invalid URL".into()))?;
         let (host, key) = rest.split_once('/').unwrap_or((rest, ""));
         let root = format!("{scheme}://{host}");
-        let path = Path::parse(keys::escape_key(key_of(key)))
+        let path = Path::parse(keys::escape_key(normalize_key(key)))
             .map_err(|error| invalid(error.to_string()))?;
         Ok(Self(Backend::Store { store: store(&root)?, root, path }))
     }
@@ -155,7 +155,7 @@ impl Place {
             return Ok(self.length()?.map(|length| (length, None)));
         };
         match block_on(store.head(path)) {
-            Ok(found) => Ok(Some((found.size, found.e_tag))),
+            Ok(meta) => Ok(Some((meta.size, meta.e_tag))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
         }
@@ -178,12 +178,12 @@ impl Place {
             Backend::Store { root, store, path } => {
                 let prefix = (!path.as_ref().is_empty()).then_some(path);
                 block_on(async {
-                    let mut found = store.list(prefix);
-                    while let Some(found) = found.next().await.transpose()? {
-                        let key = keys::read(found.location.as_ref());
-                        let is_folder = key.ends_with('/') || key.ends_with("_$folder$");
-                        if found.size > 0 || !is_folder {
-                            objects.push((format!("{root}/{key}").into_bytes(), found.size));
+                    let mut entry = store.list(prefix);
+                    while let Some(entry) = entry.next().await.transpose()? {
+                        let key = keys::read(entry.location.as_ref());
+                        let is_dir_marker = key.ends_with('/') || key.ends_with("_$folder$");
+                        if entry.size > 0 || !is_dir_marker {
+                            objects.push((format!("{root}/{key}").into_bytes(), entry.size));
                         }
                     }
                     Ok(())
@@ -202,8 +202,8 @@ impl Place {
         };
         let mut source = std::fs::File::open(file)?;
         let bytes = source.metadata()?.len();
-        let begun = block_on(store.put_multipart(path))?;
-        let mut upload = PendingMultipart { upload: Some(begun), place: self.clone(), bytes };
+        let multipart = block_on(store.put_multipart(path))?;
+        let mut upload = PendingMultipart { upload: Some(multipart), place: self.clone(), bytes };
         loop {
             let mut part = Vec::new();
             (&mut source).take(part_bytes(bytes)).read_to_end(&mut part)?;
@@ -257,8 +257,8 @@ impl Place {
         let bytes = bytes.into();
         match &self.0 {
             Backend::Folder(path) => {
-                if let Some(folder) = path.parent() {
-                    std::fs::create_dir_all(folder)?;
+                if let Some(dir) = path.parent() {
+                    std::fs::create_dir_all(dir)?;
                 }
                 std::fs::write(path, bytes)
             }
@@ -326,19 +326,19 @@ pub(crate) struct ObjectReader {
 
 impl ObjectReader {
     /// Creates a reader for an object of length `bytes`, which fetches `chunk_bytes` at a time.
-    pub(crate) fn new(place: Place, bytes: u64, chunk_bytes: u64) -> Self {
-        Self { place, bytes, chunk_bytes: chunk_bytes.max(1), chunk: Mutex::default() }
+    pub(crate) fn new(location: Place, bytes: u64, chunk_bytes: u64) -> Self {
+        Self { place: location, bytes, chunk_bytes: chunk_bytes.max(1), chunk: Mutex::default() }
     }
 
     /// Reads at `offset`. Returns 0 at EOF.
-    pub(crate) fn read_at(&self, room: &mut [u8], offset: u64) -> io::Result<usize> {
+    pub(crate) fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize> {
         if offset >= self.bytes {
             return Ok(0);
         }
         let mut chunk = self.chunk.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_there =
+        let is_cached =
             |(start, bytes): &(u64, Bytes)| (*start..*start + bytes.len() as u64).contains(&offset);
-        if !is_there(&chunk) {
+        if !is_cached(&chunk) {
             let end = self.bytes.min(offset.saturating_add(self.chunk_bytes));
             let Backend::Store { store, path, .. } = &self.place.0 else {
                 return Err(io::Error::other("a local file cannot be read as an object"));
@@ -347,13 +347,13 @@ impl ObjectReader {
         }
         let (start, bytes) = &*chunk;
         let from = usize::try_from(offset - start).unwrap_or(usize::MAX);
-        let found = bytes.get(from..).unwrap_or_default();
-        let length = found.len().min(room.len());
-        if length == 0 && !room.is_empty() {
+        let available = bytes.get(from..).unwrap_or_default();
+        let length = available.len().min(buf.len());
+        if length == 0 && !buf.is_empty() {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        if let (Some(room), Some(found)) = (room.get_mut(..length), found.get(..length)) {
-            room.copy_from_slice(found);
+        if let (Some(buf), Some(available)) = (buf.get_mut(..length), available.get(..length)) {
+            buf.copy_from_slice(available);
         }
         Ok(length)
     }
@@ -365,7 +365,7 @@ mod tests {
     use crate::input::InputSource;
 
     #[test]
-    fn a_large_upload_has_no_more_parts_than_a_store_takes() {
+    fn part_size_respects_part_limit() {
         for bytes in [0, 1, PART_BYTES * PARTS_MAX, PART_BYTES * PARTS_MAX + 1, 5 << 40] {
             let part = part_bytes(bytes);
             assert!(part >= PART_BYTES && bytes.div_ceil(part) <= PARTS_MAX, "{bytes}");
@@ -373,85 +373,86 @@ mod tests {
     }
 
     #[test]
-    fn every_name_of_a_file_is_a_key() {
-        let folder = tempfile::tempdir().expect("a folder");
+    fn any_file_name_is_a_key() {
+        let dir = tempfile::tempdir().expect("temp dir");
         let names = ["part#1", "50%", "a b", "what?", "x[1]", "per%20cent", "\u{e4}"];
-        let root = format!("file://{}", folder.path().display());
+        let root = format!("file://{}", dir.path().display());
         for name in names {
-            std::fs::write(folder.path().join(name), name).expect("written");
+            std::fs::write(dir.path().join(name), name).expect("written");
         }
-        std::fs::write(folder.path().join(".mr-upload-1"), "left").expect("written");
-        let place = Place::of(root.as_bytes()).expect("a place");
-        let listed = place.list().expect("listed");
+        std::fs::write(dir.path().join(".mr-upload-1"), "left").expect("written");
+        let location = Place::of(root.as_bytes()).expect("valid URL");
+        let listed = location.list().expect("listed");
         assert_eq!(listed.len(), names.len());
         for (url, length) in listed {
-            let object = Place::exactly(&url).expect("a place").read().expect("read");
+            let object = Place::exactly(&url).expect("valid URL").read().expect("read");
             assert!(url.ends_with(&object) && length == object.len() as u64);
         }
-        place.remove_stale_uploads();
-        assert!(!folder.path().join(".mr-upload-1").exists());
-        for (url, is_one) in [("file://localhost/a", true), ("file://a", false), ("file://", false)]
+        location.remove_stale_uploads();
+        assert!(!dir.path().join(".mr-upload-1").exists());
+        for (url, is_valid) in
+            [("file://localhost/a", true), ("file://a", false), ("file://", false)]
         {
-            assert_eq!(Place::of(url.as_bytes()).is_ok(), is_one, "{url}");
+            assert_eq!(Place::of(url.as_bytes()).is_ok(), is_valid, "{url}");
         }
     }
 
     #[test]
-    fn keys_of_any_kind_are_listed_and_read_and_folders_are_none() {
+    fn lists_unusual_keys_and_skips_dir_markers() {
         let root = "memory:///odd";
         for key in ["a//b", "/x", "c/", "./d", "e\n"] {
             let url = format!("{root}/{key}");
-            Place::exactly(url.as_bytes()).expect("a place").write(key).expect("written");
+            Place::exactly(url.as_bytes()).expect("valid URL").write(key).expect("written");
         }
-        for folder in ["f/", "g_$folder$"] {
-            let url = format!("{root}/{folder}");
-            Place::exactly(url.as_bytes()).expect("a place").write("").expect("written");
+        for dir in ["f/", "g_$folder$"] {
+            let url = format!("{root}/{dir}");
+            Place::exactly(url.as_bytes()).expect("valid URL").write("").expect("written");
         }
-        let listed = Place::of(root.as_bytes()).expect("a place").list().expect("listed");
+        let listed = Place::of(root.as_bytes()).expect("valid URL").list().expect("listed");
         assert_eq!(listed.len(), 5, "{listed:?}");
         for (url, _) in listed {
-            let object = Place::exactly(&url).expect("a place").read().expect("read");
+            let object = Place::exactly(&url).expect("valid URL").read().expect("read");
             assert!(url.ends_with(&object));
         }
     }
 
     #[test]
-    fn an_upload_is_to_be_seen_when_it_is_finished_and_objects_are_read_in_ranges() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let root = format!("file://{}", folder.path().display());
+    fn upload_is_invisible_until_finished() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let root = format!("file://{}", dir.path().display());
         for root in [root.as_str(), "memory:///objects/test"] {
-            let place = Place::of(format!("{root}/out/").as_bytes()).expect("a place");
-            assert_eq!(place.list().expect("listed"), []);
-            let file = folder.path().join("bytes");
+            let location = Place::of(format!("{root}/out/").as_bytes()).expect("valid URL");
+            assert_eq!(location.list().expect("listed"), []);
+            let file = dir.path().join("bytes");
             let bytes: Vec<u8> =
-                (0..PART_BYTES as usize * 2 + 5).map(|at| (at % 251) as u8).collect();
+                (0..PART_BYTES as usize * 2 + 5).map(|index| (index % 251) as u8).collect();
             std::fs::write(&file, &bytes).expect("written");
-            let object = place.child("a b");
+            let object = location.child("a b");
             drop(object.upload(&file).expect("uploaded"));
-            assert_eq!(object.length().expect("looked"), None, "it was given up");
+            assert_eq!(object.length().expect("stat"), None, "the upload was aborted");
             let upload = object.upload(&file).expect("uploaded");
-            assert_eq!(object.length().expect("looked"), None, "it is not finished");
+            assert_eq!(object.length().expect("stat"), None, "the upload is unfinished");
             upload.finish().expect("finished");
             let length = bytes.len() as u64;
-            assert_eq!(object.length().expect("looked"), Some(length));
+            assert_eq!(object.length().expect("stat"), Some(length));
             let url = format!("{root}/out/a b").into_bytes();
-            assert_eq!(place.list().expect("listed"), [(url.clone(), length)]);
-            let (reader, found) = InputSource::open_for(&url, 1000).expect("opened");
-            assert_eq!(found, length);
-            let mut room = [0; 700];
+            assert_eq!(location.list().expect("listed"), [(url.clone(), length)]);
+            let (reader, opened_length) = InputSource::open_for(&url, 1000).expect("opened");
+            assert_eq!(opened_length, length);
+            let mut buf = [0; 700];
             for offset in [0_u64, 700, 1400, length - 1, 5, length] {
-                let read = reader.read_at(&mut room, offset).expect("read");
+                let read = reader.read_at(&mut buf, offset).expect("read");
                 let expected = &bytes[offset as usize..][..read];
-                assert!(&room[..read] == expected && (read > 0 || offset == length), "{offset}");
+                assert!(&buf[..read] == expected && (read > 0 || offset == length), "{offset}");
             }
             object.remove().expect("removed");
-            object.remove().expect("it is gone");
-            assert_eq!(place.list().expect("listed"), []);
+            object.remove().expect("removal is idempotent");
+            assert_eq!(location.list().expect("listed"), []);
         }
     }
 
     #[test]
-    fn what_is_no_place_is_refused() {
+    fn rejects_invalid_url() {
         for bad in ["gs://bucket/key", "file://host/x", "file:///a//b/../c", "nothing"] {
             assert!(Place::of(bad.as_bytes()).is_err(), "{bad}");
         }

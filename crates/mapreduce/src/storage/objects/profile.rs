@@ -24,37 +24,38 @@ impl Profile {
     /// Fails if a file cannot be read, or the named profile does not exist.
     pub(super) fn of(variable: impl Fn(&str) -> Option<String>) -> io::Result<Option<Self>> {
         let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
-        let named = variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE"));
-        let name = named.clone().unwrap_or_else(|| "default".to_owned());
-        let file = |variable_with_path: &str, below_home: &str| {
-            let own = variable(variable_with_path).map(PathBuf::from);
-            own.or_else(|| Some(PathBuf::from(variable("HOME")?).join(below_home)))
+        let requested = variable("AWS_PROFILE").or_else(|| variable("AWS_DEFAULT_PROFILE"));
+        let name = requested.clone().unwrap_or_else(|| "default".to_owned());
+        let file = |path_variable: &str, default_path: &str| {
+            let explicit = variable(path_variable).map(PathBuf::from);
+            explicit.or_else(|| Some(PathBuf::from(variable("HOME")?).join(default_path)))
         };
         let config = file("AWS_CONFIG_FILE", ".aws/config");
         let credentials = file("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials");
-        let (mut settings, mut is_there) = (BTreeMap::new(), false);
+        let (mut settings, mut exists) = (BTreeMap::new(), false);
         // The credentials file is read last, so it takes precedence.
         for path in [&config, &credentials].into_iter().flatten() {
             let text = match fs::read_to_string(path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => {
-                    let why = format!("cannot read {}: {error}", path.display());
-                    return Err(io::Error::new(error.kind(), why));
+                    let message = format!("cannot read {}: {error}", path.display());
+                    return Err(io::Error::new(error.kind(), message));
                 }
                 Ok(text) => text,
             };
-            is_there |= read_section(&text, &name, &mut settings);
+            exists |= read_section(&text, &name, &mut settings);
         }
-        match (is_there, named) {
+        match (exists, requested) {
             (true, _) => Ok(Some(Self { name, settings })),
             (false, None) => Ok(None),
             (false, Some(name)) => {
-                let shown = |path: &Option<PathBuf>| {
+                let display = |path: &Option<PathBuf>| {
                     path.as_ref().map_or("-".into(), |path| path.display().to_string())
                 };
-                let (config, credentials) = (shown(&config), shown(&credentials));
-                let why = format!("there is no AWS profile {name} in {credentials} and {config}");
-                Err(io::Error::new(io::ErrorKind::InvalidInput, why))
+                let (config, credentials) = (display(&config), display(&credentials));
+                let message =
+                    format!("there is no AWS profile {name} in {credentials} and {config}");
+                Err(io::Error::new(io::ErrorKind::InvalidInput, message))
             }
         }
     }
@@ -72,21 +73,21 @@ impl Profile {
             return Ok(key);
         }
         let name = &self.name;
-        let fetched = EXTERNAL_PROVIDERS.into_iter().find(|setting| self.get(setting).is_some());
-        let why = match fetched {
+        let provider = EXTERNAL_PROVIDERS.into_iter().find(|setting| self.get(setting).is_some());
+        let message = match provider {
             None => format!("the AWS profile {name} has no aws_access_key_id"),
             Some(setting) => format!(
                 "the AWS profile {name} uses an unsupported credential provider ({setting})\nhint: eval \"$(aws configure \
                  export-credentials --profile {name} --format env)\" exports the credentials"
             ),
         };
-        Err(io::Error::new(io::ErrorKind::InvalidInput, why))
+        Err(io::Error::new(io::ErrorKind::InvalidInput, message))
     }
 }
 
 /// Adds the settings of the section `[name]` or `[profile name]`. Returns whether it exists.
 fn read_section(text: &str, name: &str, settings: &mut BTreeMap<String, String>) -> bool {
-    let (mut is_there, mut is_inside) = (false, false);
+    let (mut exists, mut in_section) = (false, false);
     for line in text.lines() {
         let is_nested = line.starts_with([' ', '\t']);
         let line = line.trim();
@@ -95,17 +96,18 @@ fn read_section(text: &str, name: &str, settings: &mut BTreeMap<String, String>)
         }
         if let Some(section) = line.strip_prefix('[').and_then(|line| line.split(']').next()) {
             let section = section.trim();
-            let of_profile = section.strip_prefix("profile").map(str::trim);
-            is_inside = section == name || of_profile == Some(name);
-            is_there |= is_inside;
-        } else if let Some((name, value)) = line.split_once('=').filter(|_| is_inside && !is_nested)
+            let profile_name = section.strip_prefix("profile").map(str::trim);
+            in_section = section == name || profile_name == Some(name);
+            exists |= in_section;
+        } else if let Some((name, value)) =
+            line.split_once('=').filter(|_| in_section && !is_nested)
         {
             // Strip a trailing comment.
             let value = value.split(" #").next().unwrap_or(value).trim();
             settings.insert(name.trim().to_lowercase(), value.to_owned());
         }
     }
-    is_there
+    exists
 }
 
 #[cfg(test)]
@@ -113,11 +115,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_is_read_from_both_files() {
-        let folder = tempfile::tempdir().expect("a folder");
-        fs::create_dir(folder.path().join(".aws")).expect("made");
+    fn reads_profile_from_both_files() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        fs::create_dir(dir.path().join(".aws")).expect("created");
         let write = |name: &str, text: &str| {
-            fs::write(folder.path().join(".aws").join(name), text).expect("written");
+            fs::write(dir.path().join(".aws").join(name), text).expect("written");
         };
         write(
             "config",
@@ -129,7 +131,7 @@ mod tests {
             "[default]\naws_access_key_id = A\naws_secret_access_key = b/c=\n[work]\n\
              AWS_ACCESS_KEY_ID=W\naws_secret_access_key=w\naws_session_token=t\n",
         );
-        let home = folder.path().to_string_lossy().into_owned();
+        let home = dir.path().to_string_lossy().into_owned();
         let profile = |name: Option<&str>| {
             Profile::of(|variable| match variable {
                 "HOME" => Some(home.clone()),
@@ -137,16 +139,16 @@ mod tests {
                 _ => None,
             })
         };
-        let default = profile(None).expect("read").expect("there");
+        let default = profile(None).expect("read").expect("present");
         assert_eq!(default.key().expect("a key"), ("A", "b/c="));
         assert_eq!(default.get("region"), Some("eu-west-1"));
-        let work = profile(Some("work")).expect("read").expect("there");
+        let work = profile(Some("work")).expect("read").expect("present");
         assert_eq!(work.key().expect("a key"), ("W", "w"));
         assert_eq!(work.get("region"), Some("eu-north-1"));
         assert_eq!(work.get("endpoint_url"), Some("http://127.0.0.1:1"));
-        let sso = profile(Some("sso")).expect("read").expect("there");
+        let sso = profile(Some("sso")).expect("read").expect("present");
         assert!(sso.key().expect_err("no key").to_string().contains("export-credentials"));
-        let absent = profile(Some("absent")).expect_err("there is none").to_string();
+        let absent = profile(Some("absent")).expect_err("missing profile").to_string();
         assert!(absent.contains("no AWS profile absent"), "{absent}");
         assert!(Profile::of(|_| None).expect("nothing to read").is_none());
     }

@@ -37,7 +37,7 @@ const REGIONS: [&str; 2] = ["AWS_REGION", "AWS_DEFAULT_REGION"];
 
 /// Creates a client for `bucket`, configured from the environment.
 pub(super) fn open(bucket: &str) -> io::Result<Store> {
-    let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
+    let invalid = |message: String| io::Error::new(io::ErrorKind::InvalidInput, message);
     if bucket.is_empty() {
         return Err(invalid("missing bucket name: expected s3://BUCKET/KEY".into()));
     }
@@ -59,19 +59,19 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
                 .into(),
         ));
     }
-    let of_profile = |name: &str| profile.as_ref().and_then(|profile| profile.get(name));
+    let profile_setting = |name: &str| profile.as_ref().and_then(|profile| profile.get(name));
     let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
         .into_iter()
         .find_map(|name| std::env::var(name).ok().filter(|url| !url.is_empty()))
-        .or_else(|| of_profile("endpoint_url").map(str::to_owned));
+        .or_else(|| profile_setting("endpoint_url").map(str::to_owned));
     // An explicit `http://` endpoint opts out of TLS.
-    let plain = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
+    let allow_http = endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
     // The HTTP client uses the process-wide crypto provider, which may already be installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let backoff = BackoffConfig { max_backoff: Duration::from_secs(5), ..BackoffConfig::default() };
     let retry = RetryConfig { max_retries: RETRIES, retry_timeout: RETRY_TIMEOUT, backoff };
     let options = ClientOptions::new()
-        .with_allow_http(plain)
+        .with_allow_http(allow_http)
         .with_timeout(CALL_TIMEOUT)
         .with_connect_timeout(CONNECT_TIMEOUT);
     let connector = Connector::default();
@@ -90,14 +90,15 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
             builder = builder.with_token(token);
         }
     }
-    if let Some(region) = of_profile("region").filter(|_| !REGIONS.into_iter().any(is_set)) {
+    if let Some(region) = profile_setting("region").filter(|_| !REGIONS.into_iter().any(is_set)) {
         builder = builder.with_region(region);
     }
     if let Some(endpoint) = &endpoint {
         builder = builder.with_endpoint(endpoint);
     }
-    let in_host = builder.get_config_value(&AmazonS3ConfigKey::VirtualHostedStyleRequest);
-    if let Some(endpoint) = endpoint.filter(|_| in_host.is_some_and(|value| value == "true")) {
+    let virtual_hosted = builder.get_config_value(&AmazonS3ConfigKey::VirtualHostedStyleRequest);
+    if let Some(endpoint) = endpoint.filter(|_| virtual_hosted.is_some_and(|value| value == "true"))
+    {
         builder = builder.with_endpoint(with_bucket(&endpoint, bucket));
     }
     let store = builder.build().map_err(|error| invalid(error.to_string()))?;
@@ -111,8 +112,8 @@ pub(super) fn open(bucket: &str) -> io::Result<Store> {
 fn with_bucket(endpoint: &str, bucket: &str) -> String {
     let Some((scheme, rest)) = endpoint.split_once("://") else { return endpoint.to_owned() };
     let host = rest.split(['/', ':']).next().unwrap_or_default();
-    let is_number = rest.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
-    if is_number || rest.starts_with(&format!("{bucket}.")) {
+    let is_ip = rest.starts_with('[') || host.parse::<std::net::Ipv4Addr>().is_ok();
+    if is_ip || rest.starts_with(&format!("{bucket}.")) {
         return endpoint.to_owned();
     }
     format!("{scheme}://{bucket}.{rest}")
@@ -123,14 +124,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bucket_is_in_the_host_once() {
-        for (endpoint, expect) in [
+    fn adds_bucket_to_host_once() {
+        for (endpoint, expected) in [
             ("https://s3.host:9000", "https://books.s3.host:9000"),
             ("https://books.s3.host", "https://books.s3.host"),
             ("http://127.0.0.1:9000", "http://127.0.0.1:9000"),
             ("http://[::1]:9000", "http://[::1]:9000"),
         ] {
-            assert_eq!(with_bucket(endpoint, "books"), expect);
+            assert_eq!(with_bucket(endpoint, "books"), expected);
         }
     }
 }

@@ -29,10 +29,10 @@ impl Fence {
     /// Creates the job key. In a sharded store, unless the prefix has a hash tag, each written slot
     /// later gets its own fence key.
     pub(super) async fn make(client: &Client, key: Vec<u8>, prefix: &[u8]) -> io::Result<Self> {
-        let made = client.put_if_version(&key, "", Version::ABSENT).await;
-        let version = made.map_err(|error| to_io_error(&error))?.0;
-        let is_by_slot = client.is_sharded() && !has_tag(prefix);
-        Ok(Self { key, version: if is_by_slot { 0 } else { version } })
+        let created = client.put_if_version(&key, "", Version::ABSENT).await;
+        let version = created.map_err(|error| to_io_error(&error))?.0;
+        let is_per_slot = client.is_sharded() && !has_tag(prefix);
+        Ok(Self { key, version: if is_per_slot { 0 } else { version } })
     }
 
     /// Deletes the fence and the marks of `outputs` outputs. All later writes are rejected.
@@ -53,20 +53,20 @@ impl Fence {
             outputs.map(|number| (number, self.mark(number).into())).collect();
         if self.is_by_slot() {
             let keys = self.of_slots();
-            let mut left = BTreeSet::new();
-            for some in marks.chunks(MARKS) {
-                let gets = some.iter().map(|(_, key)| Op::Get { key: key.clone() });
-                let found = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
-                for ((number, _), found) in some.iter().zip(&found) {
-                    let Some((value, _)) = value(found) else { continue };
+            let mut leftovers = BTreeSet::new();
+            for chunk in marks.chunks(MARKS) {
+                let gets = chunk.iter().map(|(_, key)| Op::Get { key: key.clone() });
+                let result = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
+                for ((number, _), result) in chunk.iter().zip(&result) {
+                    let Some((value, _)) = value(result) else { continue };
                     let Mark { slots, is_again, .. } = Mark::read(value);
                     for key in slots.iter().filter_map(|slot| keys.get(usize::from(slot.get()))) {
-                        left.insert(key.clone());
-                        left.extend(is_again.then(|| taker(key, *number)));
+                        leftovers.insert(key.clone());
+                        leftovers.extend(is_again.then(|| taker(key, *number)));
                     }
                 }
             }
-            remove(client, &Vec::from_iter(left)).await?;
+            remove(client, &Vec::from_iter(leftovers)).await?;
         }
         let marks: Vec<Bytes> = marks.into_iter().map(|(_, key)| key).collect();
         remove(client, &marks).await
@@ -99,8 +99,8 @@ impl Fence {
         let (mut missing, mut number) = (keys.len(), 0_u64);
         while missing > 0 {
             let key = [&self.key, format!("{{{number}}}").as_bytes()].concat();
-            if let Some(place @ None) = keys.get_mut(usize::from(Slot::of(&key).get())) {
-                *place = Some(key.into());
+            if let Some(entry @ None) = keys.get_mut(usize::from(Slot::of(&key).get())) {
+                *entry = Some(key.into());
                 missing -= 1;
             }
             number += 1;
@@ -115,16 +115,16 @@ pub(super) fn taker(key: &[u8], output: u32) -> Bytes {
 }
 
 /// Returns the value and version from a `Get` result.
-pub(super) fn value(found: &OpResult) -> Option<(&Bytes, Version)> {
-    match found {
-        OpResult::Get(Some(found)) => Some((&found.value, found.version)),
+pub(super) fn value(result: &OpResult) -> Option<(&Bytes, Version)> {
+    match result {
+        OpResult::Get(Some(result)) => Some((&result.value, result.version)),
         _ => None,
     }
 }
 
 async fn remove(client: &Client, keys: &[Bytes]) -> io::Result<()> {
-    for some in keys.chunks(KEYS) {
-        let deletes = some.iter().map(|key| Op::Delete { key: key.clone() });
+    for chunk in keys.chunks(KEYS) {
+        let deletes = chunk.iter().map(|key| Op::Delete { key: key.clone() });
         client.batch(deletes).await.map_err(|error| to_io_error(&error))?;
     }
     Ok(())
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_slot_has_its_key() {
+    fn each_slot_has_a_fence_key() {
         for prefix in ["out/", "a{b", "{}x"] {
             assert!(!has_tag(prefix.as_bytes()));
             let fence = Fence { key: format!("{prefix}_mr-1").into(), version: 0 };

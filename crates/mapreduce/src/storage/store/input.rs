@@ -37,17 +37,18 @@ pub(crate) fn list(url: &[u8]) -> Result<Vec<InputFile>, InputError> {
         let views = views.map_err(|error| to_io_error(&error))?;
         let mut files = Vec::new();
         for GroupView { address, node, opened, .. } in views.groups.iter().cloned() {
-            let cuts = node.cut_view(opened.view, &parsed.prefix, RANGES_MAX).await;
-            let cuts = cuts.map_err(|error| to_io_error(&error))?;
+            let boundaries = node.cut_view(opened.view, &parsed.prefix, RANGES_MAX).await;
+            let boundaries = boundaries.map_err(|error| to_io_error(&error))?;
             let bytes =
-                estimate_bytes(&node, opened.view, &parsed.prefix, opened.keys, &cuts).await?;
+                estimate_bytes(&node, opened.view, &parsed.prefix, opened.keys, &boundaries)
+                    .await?;
             if bytes == 0 {
                 // Best effort: the view would also expire by itself.
                 let _ = node.close_view(opened.view).await;
                 continue;
             }
             let (view, index) = (opened.view.0, opened.applied_index);
-            let keys = ListedKeys { address, view, index, cuts };
+            let keys = ListedKeys { address, view, index, cuts: boundaries };
             files.push(InputFile { keys: Some(keys), ..InputFile::plain(url.to_vec(), bytes) });
         }
         Ok(files)
@@ -65,35 +66,35 @@ async fn estimate_bytes(
     view: ViewId,
     prefix: &Bytes,
     keys: u64,
-    cuts: &[u64],
+    boundaries: &[u64],
 ) -> io::Result<u64> {
-    let ranges: Vec<(u64, u64)> = cuts.windows(2).filter_map(pair).collect();
-    let (mut bytes, mut looked_at) = (0, 0);
+    let ranges: Vec<(u64, u64)> = boundaries.windows(2).filter_map(pair).collect();
+    let (mut bytes, mut scanned) = (0, 0);
     for range in ranges.iter().step_by(ranges.len().div_ceil(SAMPLE_RANGES).max(1)) {
         let page = client.read_view_elements(view, prefix, *range, None, SAMPLE_BYTES).await;
         let page = page.map_err(|error| to_io_error(&error))?;
         bytes += bytes_of(&page);
-        looked_at += page.looked_at;
+        scanned += page.looked_at;
     }
     if bytes > 0 {
-        let all = u128::from(bytes) * u128::from(keys) / u128::from(looked_at.max(1));
-        return Ok(u64::try_from(all).unwrap_or(u64::MAX).max(bytes));
+        let estimate = u128::from(bytes) * u128::from(keys) / u128::from(scanned.max(1));
+        return Ok(u64::try_from(estimate).unwrap_or(u64::MAX).max(bytes));
     }
     let first = first_page(client, view, prefix).await?;
     Ok(bytes_of(&first))
 }
 
-fn pair(of: &[u64]) -> Option<(u64, u64)> {
-    Some((*of.first()?, *of.get(1)?))
+fn pair(window: &[u64]) -> Option<(u64, u64)> {
+    Some((*window.first()?, *window.get(1)?))
 }
 
 fn bytes_of(page: &ElementPage) -> u64 {
-    let of_row = |row: &ElementRow| {
+    let row_bytes = |row: &ElementRow| {
         let elements = row.elements.iter();
         let parts = elements.map(|parts| parts.iter().map(|part| part.len() + 1).sum::<usize>());
         parts.map(|bytes| (row.key.len() + bytes + 1) as u64).sum::<u64>()
     };
-    page.rows.iter().map(of_row).sum()
+    page.rows.iter().map(row_bytes).sum()
 }
 
 /// Returns the first page that contains a key, or an empty page if there is none.
@@ -109,22 +110,22 @@ async fn first_page(client: &Client, view: ViewId, prefix: &Bytes) -> io::Result
     }
 }
 
-/// Samples up to `per_place` lines from each of up to `places` ranges spread over the prefix.
+/// Samples up to `per_range` lines from each of up to `ranges` ranges spread over the prefix.
 pub(crate) fn sample_lines(
     url: &[u8],
     keys: &ListedKeys,
-    places: u64,
-    per_place: usize,
+    ranges: u64,
+    per_range: usize,
 ) -> io::Result<Vec<Vec<u8>>> {
     let prefix = StoreUrl::parse(url)?.prefix;
-    let mut found = Vec::new();
-    for range in keys.ranges(places) {
+    let mut samples = Vec::new();
+    for range in keys.ranges(ranges) {
         let mut reader = KeysReader::of(&prefix, range, SAMPLE_BYTES.min(8 << 10));
         reader.fill()?;
-        let lines = reader.lines.split_inclusive(|byte| *byte == b'\n').take(per_place);
-        found.extend(lines.map(|line| line.strip_suffix(b"\n").unwrap_or(line).to_vec()));
+        let lines = reader.lines.split_inclusive(|byte| *byte == b'\n').take(per_range);
+        samples.extend(lines.map(|line| line.strip_suffix(b"\n").unwrap_or(line).to_vec()));
     }
-    Ok(found)
+    Ok(samples)
 }
 
 /// A reader that streams a key range as lines.
@@ -159,13 +160,13 @@ impl KeysReader {
             let read = block_on(async {
                 let client = client(std::slice::from_ref(address), false).await?;
                 let (view, range) = (ViewId(*view), (*from, *to));
-                let (prefix, most) = (&self.prefix, self.page_bytes);
-                let page = client.read_view_elements(view, prefix, range, after, most);
+                let (prefix, limit) = (&self.prefix, self.page_bytes);
+                let page = client.read_view_elements(view, prefix, range, after, limit);
                 page.await.map_err(|error| to_io_error(&error))
             });
             let page = read.map_err(|error| {
-                let why = format!("the keys as of index {index} on {address}: {error}");
-                io::Error::new(error.kind(), why)
+                let message = format!("the keys as of index {index} on {address}: {error}");
+                io::Error::new(error.kind(), message)
             })?;
             for ElementRow { key, elements } in &page.rows {
                 let key = key.get(self.prefix.len()..).unwrap_or_default();
@@ -181,14 +182,14 @@ impl KeysReader {
 }
 
 impl Read for KeysReader {
-    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+    fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {
         if self.given == self.lines.len() {
             self.fill()?;
         }
         let rest = self.lines.get(self.given..).unwrap_or_default();
-        let length = rest.len().min(room.len());
-        if let (Some(room), Some(rest)) = (room.get_mut(..length), rest.get(..length)) {
-            room.copy_from_slice(rest);
+        let length = rest.len().min(buf.len());
+        if let (Some(buf), Some(rest)) = (buf.get_mut(..length), rest.get(..length)) {
+            buf.copy_from_slice(rest);
         }
         self.given += length;
         Ok(length)
@@ -200,16 +201,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_follow_one_another_from_end_to_end() {
-        let listed = |cuts: &[u64]| ListedKeys {
+    fn ranges_are_contiguous() {
+        let listed = |boundaries: &[u64]| ListedKeys {
             address: "a:1".into(),
             view: 1,
             index: 2,
-            cuts: cuts.to_vec(),
+            cuts: boundaries.to_vec(),
         };
-        let cuts: Vec<u64> = (0..=10).map(|at| at * 10).collect();
+        let boundaries: Vec<u64> = (0..=10).map(|index| index * 10).collect();
         for wanted in [0, 1, 3, 10, 99] {
-            let ranges = listed(&cuts).ranges(wanted);
+            let ranges = listed(&boundaries).ranges(wanted);
             assert_eq!(ranges.len() as u64, wanted.clamp(1, 10));
             assert_eq!((ranges[0].from, ranges[ranges.len() - 1].to), (0, 100));
             assert!(ranges.windows(2).all(|pair| pair[0].to == pair[1].from));

@@ -10,19 +10,19 @@
 /// Appends the line for a key and the components of its value or of one element.
 pub(super) fn write<P: AsRef<[u8]>>(key: &[u8], parts: &[P], out: &mut Vec<u8>) {
     escape(key, true, out);
-    for (at, part) in parts.iter().enumerate() {
+    for (index, part) in parts.iter().enumerate() {
         out.push(b'\t');
-        escape(part.as_ref(), at + 1 < parts.len(), out);
+        escape(part.as_ref(), index + 1 < parts.len(), out);
     }
     out.push(b'\n');
 }
 
-fn escape(bytes: &[u8], has_more_behind: bool, out: &mut Vec<u8>) {
+fn escape(bytes: &[u8], escape_tabs: bool, out: &mut Vec<u8>) {
     for byte in bytes {
         match byte {
             b'\\' => out.extend_from_slice(b"\\\\"),
             b'\n' => out.extend_from_slice(b"\\n"),
-            b'\t' if has_more_behind => out.extend_from_slice(b"\\t"),
+            b'\t' if escape_tabs => out.extend_from_slice(b"\\t"),
             byte => out.push(*byte),
         }
     }
@@ -44,14 +44,14 @@ fn unescape(text: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text;
     while let Some((first, after)) = rest.split_first() {
-        let meant = match (first, after.first()) {
+        let unescaped = match (first, after.first()) {
             (b'\\', Some(b'\\')) => Some(b'\\'),
             (b'\\', Some(b'n')) => Some(b'\n'),
             (b'\\', Some(b't')) => Some(b'\t'),
             _ => None,
         };
-        bytes.push(meant.unwrap_or(*first));
-        rest = if meant.is_some() { after.get(1..).unwrap_or_default() } else { after };
+        bytes.push(unescaped.unwrap_or(*first));
+        rest = if unescaped.is_some() { after.get(1..).unwrap_or_default() } else { after };
     }
     bytes
 }
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_jobs_are_cut_at_the_tab_or_the_space() {
+    fn splits_at_tab_or_space() {
         assert_eq!(read(b"a b\tc d"), pair(b"a b", b"c d"));
         assert_eq!(read(b"word 7"), pair(b"word", b"7"));
         assert_eq!(read(b"alone"), pair(b"alone", b""));
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn each_part_of_an_element_is_a_column() {
+    fn element_parts_are_columns() {
         let mut lines = Vec::new();
         write(b"h", &["a\tfield", "a\tvalue\n"], &mut lines);
         write(b"s", &["member", "1.5"], &mut lines);
@@ -85,7 +85,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_pair_is_one_line_and_comes_back(
+        fn pairs_round_trip_as_one_line(
             key in prop::collection::vec(prop::sample::select(&b"\\\n\tnt a\xff"[..]), 0..12),
             value in prop::collection::vec(prop::sample::select(&b"\\\n\tnt a\0"[..]), 0..12),
         ) {

@@ -32,22 +32,22 @@ impl Mark {
             }
         }
         let state = if self.is_done { DONE } else { b"begun" };
-        let again = if self.is_again { AGAIN } else { b"" };
-        [state, again, &[SLOTS_FOLLOW], &bits].concat()
+        let suffix = if self.is_again { AGAIN } else { b"" };
+        [state, suffix, &[SLOTS_FOLLOW], &bits].concat()
     }
 
     pub(super) fn read(value: &[u8]) -> Self {
         let end = value.iter().position(|byte| *byte == SLOTS_FOLLOW).unwrap_or(value.len());
         let (state, bits) = value.split_at(end);
         let bits = bits.get(1..).unwrap_or_default();
-        let has = |slot: &Slot| {
+        let is_set = |slot: &Slot| {
             let byte = bits.get(usize::from(slot.get() / 8)).copied().unwrap_or_default();
             byte >> (slot.get() % 8) & 1 == 1
         };
         Self {
             is_done: state.starts_with(DONE),
             is_again: state.ends_with(AGAIN),
-            slots: (0..SLOTS).filter_map(Slot::new).filter(has).collect(),
+            slots: (0..SLOTS).filter_map(Slot::new).filter(is_set).collect(),
         }
     }
 }
@@ -57,12 +57,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_says_what_it_was_told() {
+    fn mark_round_trips() {
         for slots in [&[][..], &[0, 1, 7, 8, 10, 16_383]] {
             let slots: BTreeSet<Slot> = slots.iter().filter_map(|slot| Slot::new(*slot)).collect();
-            for (is_done, is_again) in [(false, false), (false, true), (true, false), (true, true)]
+            for (is_done, is_takeover) in
+                [(false, false), (false, true), (true, false), (true, true)]
             {
-                let mark = Mark { is_done, is_again, slots: slots.clone() };
+                let mark = Mark { is_done, is_again: is_takeover, slots: slots.clone() };
                 assert_eq!(Mark::read(&mark.to_value()), mark);
             }
         }

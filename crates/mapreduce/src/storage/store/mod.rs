@@ -57,8 +57,8 @@ impl StoreUrl {
     pub(crate) fn parse(url: &[u8]) -> io::Result<Self> {
         let invalid = || {
             let text = String::from_utf8_lossy(url);
-            let why = format!("{text} is not of the form kontiki://HOST:PORT/PREFIX");
-            io::Error::new(io::ErrorKind::InvalidInput, why)
+            let message = format!("{text} is not of the form kontiki://HOST:PORT/PREFIX");
+            io::Error::new(io::ErrorKind::InvalidInput, message)
         };
         let rest = url.strip_prefix(SCHEME).ok_or_else(invalid)?;
         let slash = rest.iter().position(|byte| *byte == b'/').ok_or_else(invalid)?;
@@ -138,18 +138,18 @@ pub(crate) async fn client(addresses: &[String], discover: bool) -> io::Result<C
     static CLIENTS: Mutex<BTreeMap<(Vec<String>, bool), Client>> = Mutex::new(BTreeMap::new());
     let lock = || CLIENTS.lock().unwrap_or_else(PoisonError::into_inner);
     let key = (addresses.to_vec(), discover);
-    let known = lock().get(&key).cloned();
-    if let Some(client) = known {
+    let cached = lock().get(&key).cloned();
+    if let Some(client) = cached {
         return Ok(client);
     }
     // Connect on the shared runtime, which, like the cached client, lives as long as the process.
-    let (all, options) = (addresses.to_vec(), options(discover)?);
-    let connecting = storage_runtime()?.spawn(async move { Client::connect(all, options).await });
+    let (seeds, options) = (addresses.to_vec(), options(discover)?);
+    let connecting = storage_runtime()?.spawn(async move { Client::connect(seeds, options).await });
     let connected = connecting.await.map_err(io::Error::other)?;
     let connected = connected.map_err(|error| {
         let addresses = addresses.join(",");
-        let why = format!("cannot reach a store at {addresses}: {}", text_of(&error));
-        io::Error::new(io::ErrorKind::NotConnected, why)
+        let message = format!("cannot reach a store at {addresses}: {}", text_of(&error));
+        io::Error::new(io::ErrorKind::NotConnected, message)
     })?;
     lock().insert(key, connected.clone());
     Ok(connected)
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_taken_apart() {
+    fn parses_store_urls() {
         let url = StoreUrl::parse(b"kontiki://a:1,[::1]:2/x/\xff y").expect("a URL");
         assert_eq!(url.addresses, ["a:1", "[::1]:2"]);
         assert_eq!(url.prefix, &b"x/\xff y"[..]);
@@ -197,8 +197,8 @@ mod tests {
         for bad in
             ["kontiki://a:1", "kontiki://a/x", "kontiki://:1/", "kontiki://a:x/", "s3://a:1/"]
         {
-            let said = StoreUrl::parse(bad.as_bytes()).expect_err(bad).to_string();
-            assert!(said.contains(bad) && said.contains("HOST:PORT"), "{said}");
+            let message = StoreUrl::parse(bad.as_bytes()).expect_err(bad).to_string();
+            assert!(message.contains(bad) && message.contains("HOST:PORT"), "{message}");
         }
     }
 }

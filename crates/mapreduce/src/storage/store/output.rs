@@ -64,8 +64,8 @@ impl KeysOutput {
     pub(crate) fn of(url: &[u8], fence: Option<Fence>) -> io::Result<Self> {
         let url = StoreUrl::parse(url)?;
         if url.prefix.is_empty() {
-            let why = "an output needs a prefix: kontiki://HOST:PORT/PREFIX";
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+            let message = "an output needs a prefix: kontiki://HOST:PORT/PREFIX";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, message));
         }
         Ok(Self { url, fence })
     }
@@ -92,25 +92,25 @@ impl KeysOutput {
         })
     }
 
-    /// Calls `each` with every page of keys under the prefix, until it returns false. The pages of
+    /// Calls `visit` with every page of keys under the prefix, until it returns false. The pages of
     /// a group come from one snapshot.
     async fn each_page(
         &self,
-        mut each: impl AsyncFnMut(&Client, Vec<Bytes>) -> io::Result<bool>,
+        mut visit: impl AsyncFnMut(&Client, Vec<Bytes>) -> io::Result<bool>,
     ) -> io::Result<()> {
         let writer = self.client().await?;
         let views = writer.open_views().await.map_err(|error| to_io_error(&error))?;
-        let mut goes_on = true;
+        let mut keep_going = true;
         for GroupView { node, opened: Opened { view, .. }, .. } in &views.groups {
             let mut after = None;
-            while goes_on {
-                let all = (0, u64::MAX);
-                let read = node.read_view_elements(*view, &self.url.prefix, all, after, 1 << 20);
+            while keep_going {
+                let range = (0, u64::MAX);
+                let read = node.read_view_elements(*view, &self.url.prefix, range, after, 1 << 20);
                 let read = read.await;
                 let page = read.map_err(|error| to_io_error(&error))?;
                 if !page.rows.is_empty() {
                     let keys = page.rows.into_iter().map(|row| row.key).collect();
-                    goes_on = each(&writer, keys).await?;
+                    keep_going = visit(&writer, keys).await?;
                 }
                 after = page.last;
                 if after.is_none() {
@@ -138,8 +138,8 @@ impl KeysOutput {
     /// Deletes all keys under the prefix, which was empty before the job.
     pub(crate) fn remove_all(&self) -> io::Result<()> {
         block_on(self.each_page(async |client, keys| {
-            for some in keys.chunks(WRITE_KEYS) {
-                let deletes = some.iter().map(|key| Op::Delete { key: key.clone() });
+            for chunk in keys.chunks(WRITE_KEYS) {
+                let deletes = chunk.iter().map(|key| Op::Delete { key: key.clone() });
                 client.batch(deletes).await.map_err(|error| to_io_error(&error))?;
             }
             Ok(true)
@@ -168,16 +168,16 @@ impl KeysOutput {
         if let Some(fence) = &self.fence {
             block_on(async {
                 let client = self.client().await?;
-                let found =
+                let mark =
                     client.get(fence.mark(number)).await.map_err(|error| to_io_error(&error))?;
-                if let Some(found) = &found {
-                    prepared.mark = found.version;
-                    prepared.is_done = found.value.starts_with(DONE);
+                if let Some(mark) = &mark {
+                    prepared.mark = mark.version;
+                    prepared.is_done = mark.value.starts_with(DONE);
                 }
                 if fence.is_by_slot() && !prepared.is_done {
                     let slots = self.slots_of(file)?;
-                    let by_slot = BySlot::prepare(&client, fence, number, found.as_ref(), slots);
-                    prepared.by_slot = Some(by_slot.await?);
+                    let writer = BySlot::prepare(&client, fence, number, mark.as_ref(), slots);
+                    prepared.by_slot = Some(writer.await?);
                 }
                 Ok(())
             })?;
@@ -217,8 +217,8 @@ impl PreparedKeys {
 
     async fn write_all(&mut self) -> io::Result<WriteOutcome> {
         let client = self.output.client().await?;
-        if let Some(by_slot) = &mut self.by_slot
-            && by_slot.claim(&client).await? == WriteOutcome::Superseded
+        if let Some(writer) = &mut self.by_slot
+            && writer.claim(&client).await? == WriteOutcome::Superseded
         {
             return Ok(WriteOutcome::Superseded);
         }
@@ -262,16 +262,16 @@ impl PreparedKeys {
         let Some(fence) = &self.output.fence else {
             return write_with_retries(client, ops).await;
         };
-        if let Some(by_slot) = &mut self.by_slot {
-            return match by_slot.write(client, ops).await? {
-                WriteOutcome::All if is_last => by_slot.finish(client).await,
-                wrote => Ok(wrote),
+        if let Some(writer) = &mut self.by_slot {
+            return match writer.write(client, ops).await? {
+                WriteOutcome::All if is_last => writer.finish(client).await,
+                outcome => Ok(outcome),
             };
         }
         let mark = fence.mark(self.number);
         let compares = [fence.compare(), Compare::version(&mark, self.mark)];
-        let text = if is_last { Bytes::from_static(DONE) } else { Bytes::from_static(b"begun") };
-        ops.push(Op::Set { key: mark.into(), value: text });
+        let state = if is_last { Bytes::from_static(DONE) } else { Bytes::from_static(b"begun") };
+        ops.push(Op::Set { key: mark.into(), value: state });
         match client.transaction(compares, ops).await {
             Ok(Some(results)) => {
                 if let Some(OpResult::Set(version)) = results.last() {
@@ -290,11 +290,11 @@ impl PreparedKeys {
 /// Writes an unfenced batch, with retries. This is safe because there is no other writer and the
 /// write is idempotent.
 async fn write_with_retries(client: &Client, ops: Vec<Op>) -> io::Result<WriteOutcome> {
-    let begun = Instant::now();
+    let start = Instant::now();
     loop {
         match client.batch(ops.clone()).await {
             Ok(_) => return Ok(WriteOutcome::All),
-            Err(error) if is_transient(&error) && begun.elapsed() < RETRY_TIMEOUT => {}
+            Err(error) if is_transient(&error) && start.elapsed() < RETRY_TIMEOUT => {}
             Err(error) => return Err(to_io_error(&error)),
         }
     }

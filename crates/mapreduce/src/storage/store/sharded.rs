@@ -72,30 +72,31 @@ impl BySlot {
         slots: BTreeSet<Slot>,
     ) -> io::Result<Self> {
         let keys = fence.of_slots();
-        let key_of = |slot: &Slot| keys.get(usize::from(slot.get())).cloned().unwrap_or_default();
-        let known = mark.map(|mark| Mark::read(&mark.value)).unwrap_or_default();
+        let fence_key =
+            |slot: &Slot| keys.get(usize::from(slot.get())).cloned().unwrap_or_default();
+        let previous = mark.map(|mark| Mark::read(&mark.value)).unwrap_or_default();
         let mut prepared = Self {
             fence: fence.clone(),
             number,
-            mark: Mark { is_again: mark.is_some(), ..known },
+            mark: Mark { is_again: mark.is_some(), ..previous },
             version: mark.map_or(Version::ABSENT, |mark| mark.version),
             slots: BTreeMap::new(),
         };
         let slots: Vec<Slot> = slots.into_iter().collect();
-        for some in slots.chunks(READ_BATCH_SLOTS) {
-            let gets = some.iter().flat_map(|slot| {
-                let key = key_of(slot);
+        for chunk in slots.chunks(READ_BATCH_SLOTS) {
+            let gets = chunk.iter().flat_map(|slot| {
+                let key = fence_key(slot);
                 [Op::Get { key: taker(&key, number) }, Op::Get { key }]
             });
-            let found = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
-            for (slot, found) in some.iter().zip(found.chunks(2)) {
-                let version_of = |found: Option<&OpResult>| {
-                    found.and_then(value).map_or(Version::ABSENT, |(_, version)| version)
+            let result = client.batch(gets).await.map_err(|error| to_io_error(&error))?;
+            for (slot, result) in chunk.iter().zip(result.chunks(2)) {
+                let version_of = |result: Option<&OpResult>| {
+                    result.and_then(value).map_or(Version::ABSENT, |(_, version)| version)
                 };
-                let (taken, fence) = (version_of(found.first()), version_of(found.get(1)));
-                let (key, fence) = (key_of(slot), Compare::version(key_of(slot), fence));
-                let place = SlotFence { fence, taker: taker(&key, number), taken };
-                prepared.slots.insert(*slot, place);
+                let (taken, fence) = (version_of(result.first()), version_of(result.get(1)));
+                let (key, fence) = (fence_key(slot), Compare::version(fence_key(slot), fence));
+                let slot_fence = SlotFence { fence, taker: taker(&key, number), taken };
+                prepared.slots.insert(*slot, slot_fence);
             }
         }
         prepared.mark.slots.extend(slots);
@@ -139,20 +140,21 @@ impl BySlot {
 
     /// Creates the fence keys that no other output has created yet.
     async fn make_fences(&mut self, client: &Client) -> io::Result<WriteOutcome> {
-        let missing = self.slots.iter().filter(|(_, place)| place.fence.version == Version::ABSENT);
-        let calls = missing.map(|(slot, place)| {
-            let (client, key) = (client.clone(), place.fence.key.clone());
-            let made = async move {
+        let missing =
+            self.slots.iter().filter(|(_, slot_fence)| slot_fence.fence.version == Version::ABSENT);
+        let calls = missing.map(|(slot, slot_fence)| {
+            let (client, key) = (client.clone(), slot_fence.fence.key.clone());
+            let create = async move {
                 match client.put_if_version(&key, "", Version::ABSENT).await {
                     Ok(version) | Err(Error::VersionMismatch { version }) => Ok(Some(version)),
                     Err(error) if is_transient(&error) => Ok(None),
                     Err(error) => Err(to_io_error(&error)),
                 }
             };
-            (*slot, Box::pin(made) as SlotCall)
+            (*slot, Box::pin(create) as SlotCall)
         });
         let calls: Vec<_> = calls.collect();
-        self.run_concurrently(calls, |place, version| place.fence.version = version).await
+        self.run_concurrently(calls, |slot_fence, version| slot_fence.fence.version = version).await
     }
 
     /// Writes a batch of keys, grouped by slot.
@@ -161,33 +163,33 @@ impl BySlot {
         client: &Client,
         ops: Vec<Op>,
     ) -> io::Result<WriteOutcome> {
-        let mut of_slots: BTreeMap<Slot, Vec<(Bytes, Bytes)>> = BTreeMap::new();
+        let mut pairs_by_slot: BTreeMap<Slot, Vec<(Bytes, Bytes)>> = BTreeMap::new();
         for op in ops {
             if let Op::Set { key, value } = op {
-                of_slots.entry(Slot::of(&key)).or_default().push((key, value));
+                pairs_by_slot.entry(Slot::of(&key)).or_default().push((key, value));
             }
         }
-        let calls = of_slots.into_iter().map(|(slot, pairs)| {
-            let place = self.slots.get(&slot).cloned().ok_or_else(|| {
-                let why = "the output's file has changed since it was prepared";
-                io::Error::new(io::ErrorKind::InvalidData, why)
+        let calls = pairs_by_slot.into_iter().map(|(slot, pairs)| {
+            let slot_fence = self.slots.get(&slot).cloned().ok_or_else(|| {
+                let message = "the output's file has changed since it was prepared";
+                io::Error::new(io::ErrorKind::InvalidData, message)
             })?;
-            let write = write_slot(client.clone(), place, !self.mark.is_again, pairs);
+            let write = write_slot(client.clone(), slot_fence, !self.mark.is_again, pairs);
             Ok((slot, Box::pin(write) as SlotCall))
         });
         let calls = calls.collect::<io::Result<Vec<_>>>()?;
-        self.run_concurrently(calls, |place, version| place.taken = version).await
+        self.run_concurrently(calls, |slot_fence, version| slot_fence.taken = version).await
     }
 
-    /// Runs per-slot calls concurrently. Each returns a key version for `note` to record, or `None`
-    /// if this attempt has been superseded.
+    /// Runs per-slot calls concurrently. Each returns a key version for `record_version` to record,
+    /// or `None` if this attempt has been superseded.
     async fn run_concurrently(
         &mut self,
         calls: Vec<(Slot, SlotCall)>,
-        note: fn(&mut SlotFence, Version),
+        record_version: fn(&mut SlotFence, Version),
     ) -> io::Result<WriteOutcome> {
         let (mut calls, mut running) = (calls.into_iter(), JoinSet::new());
-        let mut wrote = WriteOutcome::All;
+        let mut outcome = WriteOutcome::All;
         loop {
             if running.len() < SLOTS_AT_ONCE
                 && let Some((slot, call)) = calls.next()
@@ -195,11 +197,11 @@ impl BySlot {
                 running.spawn(async move { (slot, call.await) });
                 continue;
             }
-            let Some(ended) = running.join_next().await else { return Ok(wrote) };
-            let (slot, version) = ended.map_err(io::Error::other)?;
+            let Some(joined) = running.join_next().await else { return Ok(outcome) };
+            let (slot, version) = joined.map_err(io::Error::other)?;
             match (version?, self.slots.get_mut(&slot)) {
-                (Some(version), Some(place)) => note(place, version),
-                _ => wrote = WriteOutcome::Superseded,
+                (Some(version), Some(slot_fence)) => record_version(slot_fence, version),
+                _ => outcome = WriteOutcome::Superseded,
             }
         }
     }
@@ -209,7 +211,7 @@ impl BySlot {
 /// attempt has taken over or the job has ended.
 async fn write_slot(
     client: Client,
-    mut place: SlotFence,
+    mut slot_fence: SlotFence,
     is_first: bool,
     pairs: Vec<(Bytes, Bytes)>,
 ) -> io::Result<Option<Version>> {
@@ -223,13 +225,14 @@ async fn write_slot(
             ops.push(Op::Set { key, value });
         }
         if !is_first {
-            ops.push(Op::Set { key: place.taker.clone(), value: Bytes::new() });
+            ops.push(Op::Set { key: slot_fence.taker.clone(), value: Bytes::new() });
         }
-        let compares = [place.fence.clone(), Compare::version(&place.taker, place.taken)];
+        let compares =
+            [slot_fence.fence.clone(), Compare::version(&slot_fence.taker, slot_fence.taken)];
         match client.transaction(compares, ops).await {
             Ok(Some(results)) => {
                 if let (false, Some(OpResult::Set(version))) = (is_first, results.last()) {
-                    place.taken = *version;
+                    slot_fence.taken = *version;
                 }
             }
             Ok(None) => return Ok(None),
@@ -238,5 +241,5 @@ async fn write_slot(
             Err(error) => return Err(to_io_error(&error)),
         }
     }
-    Ok(Some(place.taken))
+    Ok(Some(slot_fence.taken))
 }

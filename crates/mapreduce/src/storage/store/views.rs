@@ -32,39 +32,39 @@ pub fn keep(maps: &[MapTask], close: bool) -> KeptViews {
     let parts = maps.iter().flat_map(|map| &map.parts);
     let ranges = parts.filter_map(|part| part.keys.as_ref());
     let views: BTreeSet<_> = ranges.map(|range| (range.address.clone(), range.view)).collect();
-    let is_any = !views.is_empty();
-    let keeping = storage_runtime()
+    let has_views = !views.is_empty();
+    let renewal = storage_runtime()
         .ok()
-        .filter(|_| is_any)
-        .map(|on| spawn_on(on, renew_views(views.clone())));
-    KeptViews { views, keeping, close }
+        .filter(|_| has_views)
+        .map(|runtime| spawn_on(runtime, renew_views(views.clone())));
+    KeptViews { views, keeping: renewal, close }
 }
 
 async fn renew_views(mut views: BTreeSet<(String, u64)>) {
     while !views.is_empty() {
         sleep(RENEW_INTERVAL).await;
-        let mut gone = Vec::new();
-        for of in &views {
-            let (address, view) = of;
+        let mut expired = Vec::new();
+        for entry in &views {
+            let (address, view) = entry;
             let Ok(client) = client(std::slice::from_ref(address), false).await else { continue };
-            let kept = client.keep_view(ViewId(*view)).await;
+            let result = client.keep_view(ViewId(*view)).await;
             // Stop renewing an expired view. The task that reads it will report the error.
-            if matches!(kept, Err(Error::NotApplied { reason: Reason::NotFound, .. })) {
-                gone.push(of.clone());
+            if matches!(result, Err(Error::NotApplied { reason: Reason::NotFound, .. })) {
+                expired.push(entry.clone());
             }
         }
-        views.retain(|of| !gone.contains(of));
+        views.retain(|entry| !expired.contains(entry));
     }
 }
 
 impl Drop for KeptViews {
     fn drop(&mut self) {
-        if let Some(keeping) = &self.keeping {
-            keeping.abort();
+        if let Some(renewal) = &self.keeping {
+            renewal.abort();
         }
         let views = std::mem::take(&mut self.views);
-        if let (true, false, Ok(on)) = (self.close, views.is_empty(), storage_runtime()) {
-            let closed = spawn_on(on, async move {
+        if let (true, false, Ok(runtime)) = (self.close, views.is_empty(), storage_runtime()) {
+            let closed = spawn_on(runtime, async move {
                 for (address, view) in views {
                     // Best effort: the view would also expire by itself.
                     if let Ok(client) = client(&[address], false).await {
@@ -75,7 +75,7 @@ impl Drop for KeptViews {
             // The process may exit right after this, so wait briefly. A second is enough for a live
             // node.
             let (sender, done) = std::sync::mpsc::channel();
-            spawn_on(on, async move {
+            spawn_on(runtime, async move {
                 let _ = closed.await;
                 let _ = sender.send(());
             });

@@ -40,8 +40,8 @@ pub(crate) struct CombineBuffer<C, P> {
 }
 
 #[inline(always)]
-fn mixed(one: u64, two: u64) -> u64 {
-    let product = u128::from(one) * u128::from(two);
+fn mixed(a: u64, b: u64) -> u64 {
+    let product = u128::from(a) * u128::from(b);
     (product as u64) ^ ((product >> 64) as u64)
 }
 
@@ -86,37 +86,37 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         }
     }
 
-    /// Inserts a new key, reserving at least `room` bytes for its value. Spills or grows the table
-    /// first if necessary.
-    fn add(&mut self, prefix: u64, hash: u32, key: &[u8], value: &[u8], room: usize) {
-        let entry = ENTRY_HEADER_BYTES + room.max(value.len()) + key.len();
-        let crowded = (self.used + 1) * 8 > self.slots.len() * 5;
+    /// Inserts a new key, reserving at least `capacity` bytes for its value. Spills or grows the
+    /// table first if necessary.
+    fn add(&mut self, prefix: u64, hash: u32, key: &[u8], value: &[u8], capacity: usize) {
+        let entry = ENTRY_HEADER_BYTES + capacity.max(value.len()) + key.len();
+        let needs_growth = (self.used + 1) * 8 > self.slots.len() * 5;
         // During a resize, the old table and the new one of twice its size coexist.
-        let slots = if crowded { self.slots.len() * 3 } else { self.slots.len() };
+        let slots = if needs_growth { self.slots.len() * 3 } else { self.slots.len() };
         if self.arena.len() + entry + slots * SLOT_BYTES > self.limit && self.used > 0 {
-            self.spiller.figures.full += 1;
+            self.spiller.figures.buffer_fills += 1;
             if !self.spill() {
                 return;
             }
-        } else if crowded {
+        } else if needs_growth {
             self.grow();
         }
-        let at = self.arena.len() as u32 + 1;
-        let room = room.max(value.len());
-        self.arena.extend_from_slice(&(room as u32).to_le_bytes());
+        let offset = self.arena.len() as u32 + 1;
+        let capacity = capacity.max(value.len());
+        self.arena.extend_from_slice(&(capacity as u32).to_le_bytes());
         self.arena.extend_from_slice(&(value.len() as u32).to_le_bytes());
         self.arena.extend_from_slice(value);
-        self.arena.resize(self.arena.len() + room - value.len(), 0);
+        self.arena.resize(self.arena.len() + capacity - value.len(), 0);
         self.arena.extend_from_slice(key);
         let mask = self.slots.len() - 1;
-        let mut place = hash as usize & mask;
-        while let Some(slot) = self.slots.get_mut(place) {
+        let mut index = hash as usize & mask;
+        while let Some(slot) = self.slots.get_mut(index) {
             if slot.at == 0 {
-                *slot = Slot { prefix, hash, key_length: key.len() as u32, at };
+                *slot = Slot { prefix, hash, key_length: key.len() as u32, at: offset };
                 self.used += 1;
                 return;
             }
-            place = (place + 1) & mask;
+            index = (index + 1) & mask;
         }
     }
 
@@ -125,52 +125,52 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         let old = std::mem::replace(&mut self.slots, vec![Slot::default(); size]);
         let mask = size - 1;
         for slot in old.iter().filter(|slot| slot.at != 0) {
-            let mut place = slot.hash as usize & mask;
-            while let Some(free) = self.slots.get_mut(place) {
-                if free.at == 0 {
-                    *free = *slot;
+            let mut index = slot.hash as usize & mask;
+            while let Some(candidate) = self.slots.get_mut(index) {
+                if candidate.at == 0 {
+                    *candidate = *slot;
                     break;
                 }
-                place = (place + 1) & mask;
+                index = (index + 1) & mask;
             }
         }
     }
 
     /// Folds `value` into the entry of `slot`, relocating the entry if the value outgrows it.
     #[inline(always)]
-    fn fold(&mut self, place: usize, slot: Slot, key: &[u8], value: &[u8]) {
+    fn fold(&mut self, index: usize, slot: Slot, key: &[u8], value: &[u8]) {
         let start = slot.at as usize - 1;
         let Some((header, rest)) =
             self.arena.get_mut(start..).and_then(|entry| entry.split_first_chunk_mut::<8>())
         else {
             return;
         };
-        let [room, length] = header_fields(header);
-        let Some(place_of_value) = rest.get_mut(..room) else { return };
-        let mut held = Held::new(place_of_value, length, &mut self.grown);
-        self.combiner.fold(key, &mut held, value);
-        match held.length_in_room() {
+        let [capacity, length] = header_fields(header);
+        let Some(value_space) = rest.get_mut(..capacity) else { return };
+        let mut accumulator = Held::new(value_space, length, &mut self.grown);
+        self.combiner.fold(key, &mut accumulator, value);
+        match accumulator.length_in_room() {
             Some(new) if new == length => {}
             Some(new) => header[4..].copy_from_slice(&(new as u32).to_le_bytes()),
-            None => self.moved(place, slot, key),
+            None => self.moved(index, slot, key),
         }
     }
 
     /// Moves a value that outgrew its entry to a new entry with 50% spare capacity.
     #[cold]
-    fn moved(&mut self, place: usize, slot: Slot, key: &[u8]) {
+    fn moved(&mut self, index: usize, slot: Slot, key: &[u8]) {
         let value = std::mem::take(&mut self.grown);
-        let room = value.len() + value.len() / 2;
-        let entry = ENTRY_HEADER_BYTES + room + key.len();
+        let capacity = value.len() + value.len() / 2;
+        let entry = ENTRY_HEADER_BYTES + capacity + key.len();
         if self.arena.len() + entry + self.slots.len() * SLOT_BYTES <= self.limit {
-            let at = self.arena.len() as u32 + 1;
-            self.arena.extend_from_slice(&(room as u32).to_le_bytes());
+            let offset = self.arena.len() as u32 + 1;
+            self.arena.extend_from_slice(&(capacity as u32).to_le_bytes());
             self.arena.extend_from_slice(&(value.len() as u32).to_le_bytes());
             self.arena.extend_from_slice(&value);
-            self.arena.resize(self.arena.len() + room - value.len(), 0);
+            self.arena.resize(self.arena.len() + capacity - value.len(), 0);
             self.arena.extend_from_slice(key);
-            if let Some(slot) = self.slots.get_mut(place) {
-                slot.at = at;
+            if let Some(slot) = self.slots.get_mut(index) {
+                slot.at = offset;
             }
         } else if self.spiller.admit(key.len() + value.len()) {
             // The arena is full, so spill and reinsert the key. Drop the old entry from the spill:
@@ -178,8 +178,8 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
             // the counting that `admit` just did.
             self.spiller.figures.emitted -= 1;
             self.spiller.figures.emitted_bytes -= (key.len() + value.len()) as u64;
-            self.spiller.figures.full += 1;
-            if let Some(slot) = self.slots.get_mut(place) {
+            self.spiller.figures.buffer_fills += 1;
+            if let Some(slot) = self.slots.get_mut(index) {
                 slot.key_length = DROPPED;
             }
             if self.spill() {
@@ -197,8 +197,8 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
         // Move the occupied slots to the front, so that they can be sorted in place. Each slot's
         // hash becomes its bucket, and its prefix becomes big-endian to sort like the key.
         let mut count = 0;
-        for at in 0..self.slots.len() {
-            let Some(mut slot) = self.slots.get(at).copied() else { break };
+        for index in 0..self.slots.len() {
+            let Some(mut slot) = self.slots.get(index).copied() else { break };
             if slot.at == 0 || slot.key_length == DROPPED {
                 continue;
             }
@@ -208,25 +208,25 @@ impl<C: Combiner, P: Partition> CombineBuffer<C, P> {
             if !self.spiller.is_bucket(slot.hash) {
                 return false;
             }
-            if let Some(place) = self.slots.get_mut(count) {
-                *place = slot;
+            if let Some(target) = self.slots.get_mut(count) {
+                *target = slot;
                 count += 1;
             }
         }
         let arena = &self.arena;
-        let full = self.slots.get_mut(..count).unwrap_or_default();
-        sort_slots(full, arena);
-        let done = self.spiller.spill(|writer| {
-            for slot in full.iter() {
+        let occupied = self.slots.get_mut(..count).unwrap_or_default();
+        sort_slots(occupied, arena);
+        let ok = self.spiller.spill(|writer| {
+            for slot in occupied.iter() {
                 let (key, value) = entry(arena, slot);
                 writer.push(slot.hash, key, value)?;
             }
-            Ok(full.len() as u64)
+            Ok(occupied.len() as u64)
         });
         self.slots.fill(Slot::default());
         self.used = 0;
         self.arena.clear();
-        done
+        ok
     }
 
     /// Spills the remaining pairs and returns the spiller.
@@ -252,8 +252,8 @@ const DROPPED: u32 = u32::MAX;
 
 #[inline(always)]
 fn header_fields(header: &[u8; 8]) -> [usize; 2] {
-    let both = u64::from_le_bytes(*header);
-    [both as u32 as usize, (both >> 32) as usize]
+    let packed = u64::from_le_bytes(*header);
+    [packed as u32 as usize, (packed >> 32) as usize]
 }
 
 /// Returns the key and value of a slot.
@@ -261,9 +261,9 @@ fn header_fields(header: &[u8; 8]) -> [usize; 2] {
 fn entry<'a>(arena: &'a [u8], slot: &Slot) -> (&'a [u8], &'a [u8]) {
     let rest = arena.get(slot.at as usize - 1..).unwrap_or_default();
     let Some((header, rest)) = rest.split_first_chunk::<8>() else { return (&[], &[]) };
-    let [room, length] = header_fields(header);
+    let [capacity, length] = header_fields(header);
     let value = rest.get(..length).unwrap_or_default();
-    let key = rest.get(room..room + slot.key_length as usize).unwrap_or_default();
+    let key = rest.get(capacity..capacity + slot.key_length as usize).unwrap_or_default();
     (key, value)
 }
 
@@ -282,8 +282,8 @@ impl<C: Combiner, P: Partition> Emit for CombineBuffer<C, P> {
         let prefix = window_prefix(window, length);
         let hash = hash(prefix, key);
         let mask = self.slots.len() - 1;
-        let mut place = hash as usize & mask;
-        while let Some(slot) = self.slots.get(place).copied() {
+        let mut index = hash as usize & mask;
+        while let Some(slot) = self.slots.get(index).copied() {
             if slot.at == 0 {
                 break;
             }
@@ -291,9 +291,9 @@ impl<C: Combiner, P: Partition> Emit for CombineBuffer<C, P> {
                 && slot.key_length as usize == length
                 && (length <= 8 || (slot.hash == hash && entry(&self.arena, &slot).0 == key))
             {
-                return self.fold(place, slot, key, value);
+                return self.fold(index, slot, key, value);
             }
-            place = (place + 1) & mask;
+            index = (index + 1) & mask;
         }
         self.add(prefix, hash, key, value, value.len());
     }

@@ -21,8 +21,8 @@ pub(super) fn window_prefix(window: &[u8], length: usize) -> u64 {
         return u64::from_le_bytes(*first) & MASKS[length.min(8)];
     }
     let mut bytes = [0; 8];
-    for (place, byte) in bytes.iter_mut().zip(window.iter().take(length)) {
-        *place = *byte;
+    for (target, byte) in bytes.iter_mut().zip(window.iter().take(length)) {
+        *target = *byte;
     }
     u64::from_le_bytes(bytes)
 }
@@ -44,15 +44,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn different_prefixes_sort_as_their_keys(one: Vec<u8>, two: Vec<u8>) {
-            let (first, second) = (sort_prefix(&one), sort_prefix(&two));
+        fn prefixes_preserve_key_order(a: Vec<u8>, b: Vec<u8>) {
+            let (first, second) = (sort_prefix(&a), sort_prefix(&b));
             if first != second {
-                prop_assert_eq!(first.cmp(&second), one.cmp(&two));
+                prop_assert_eq!(first.cmp(&second), a.cmp(&b));
             }
         }
 
         #[test]
-        fn what_follows_the_key_in_its_window_does_not_matter(key: Vec<u8>, rest: Vec<u8>) {
+        fn prefix_ignores_bytes_after_key(key: Vec<u8>, rest: Vec<u8>) {
             let window = [&key[..], &rest[..]].concat();
             prop_assert_eq!(window_prefix(&window, key.len()), window_prefix(&key, key.len()));
         }

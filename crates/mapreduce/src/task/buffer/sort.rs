@@ -48,7 +48,7 @@ impl<P: Partition> SortBuffer<P> {
         let arena = &self.arena;
         sort_entries(&mut self.entries, arena);
         let entries = &self.entries;
-        let done = self.spiller.spill(|writer| {
+        let ok = self.spiller.spill(|writer| {
             for entry in entries {
                 write(writer, arena, entry)?;
             }
@@ -56,7 +56,7 @@ impl<P: Partition> SortBuffer<P> {
         });
         self.entries.clear();
         self.arena.clear();
-        done
+        ok
     }
 
     /// Spills the remaining pairs and returns the spiller.
@@ -79,24 +79,24 @@ fn sort_entries(entries: &mut [Entry], arena: &[u8]) {
     });
 }
 
-/// Decodes the pair at `at` into the whole encoded record, its key and its value.
+/// Decodes the pair at `offset` into the whole encoded record, its key and its value.
 #[inline]
-fn record(arena: &[u8], at: u32) -> (&[u8], &[u8], &[u8]) {
-    let rest = arena.get(at as usize..).unwrap_or_default();
+fn record(arena: &[u8], offset: u32) -> (&[u8], &[u8], &[u8]) {
+    let rest = arena.get(offset as usize..).unwrap_or_default();
     let (key, value, prefix) = lengths(rest).unwrap_or_default();
-    let whole = rest.get(..prefix + key + value).unwrap_or_default();
+    let encoded = rest.get(..prefix + key + value).unwrap_or_default();
     let (key, value) =
-        whole.get(prefix..).unwrap_or_default().split_at_checked(key).unwrap_or_default();
-    (whole, key, value)
+        encoded.get(prefix..).unwrap_or_default().split_at_checked(key).unwrap_or_default();
+    (encoded, key, value)
 }
 
 #[inline]
 fn write(writer: &mut ShuffleWriter, arena: &[u8], entry: &Entry) -> std::io::Result<()> {
-    let (whole, key, value) = record(arena, entry.at);
-    if ShuffleWriter::is_large(whole.len()) {
+    let (encoded, key, value) = record(arena, entry.at);
+    if ShuffleWriter::is_large(encoded.len()) {
         writer.push(entry.bucket, key, value)
     } else {
-        writer.push_encoded(entry.bucket, whole)
+        writer.push_encoded(entry.bucket, encoded)
     }
 }
 
@@ -114,7 +114,7 @@ impl<P: Partition> Emit for SortBuffer<P> {
         let needed = bytes + 10 + ENTRY_BYTES;
         let used = self.arena.len() + self.entries.len() * ENTRY_BYTES;
         if used + needed > self.limit && !self.entries.is_empty() {
-            self.spiller.figures.full += 1;
+            self.spiller.figures.buffer_fills += 1;
             if !self.spill() {
                 return;
             }

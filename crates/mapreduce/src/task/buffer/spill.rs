@@ -17,7 +17,7 @@ pub(crate) struct SpillStats {
     /// Pairs written to runs.
     pub written: u64,
     /// Number of times that the buffer filled up.
-    pub full: u64,
+    pub buffer_fills: u64,
 }
 
 /// A writer of sorted runs. `Emit` is infallible, so the first error is kept until `take_error`.
@@ -98,8 +98,8 @@ impl Spiller {
         write: impl FnOnce(&mut ShuffleWriter) -> io::Result<u64>,
     ) -> bool {
         let Some(writer) = &mut self.writer else { return false };
-        let done = write(writer).and_then(|written| writer.end_run().map(|()| written));
-        match done {
+        let result = write(writer).and_then(|written| writer.end_run().map(|()| written));
+        match result {
             Ok(written) => {
                 self.figures.written += written;
                 true

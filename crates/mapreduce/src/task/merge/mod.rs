@@ -49,7 +49,7 @@ impl RunLocation {
 pub(crate) struct MergeContext<'a> {
     pub fetch: &'a dyn Fetch,
     /// The directory for scratch files.
-    pub folder: &'a Path,
+    pub dir: &'a Path,
     /// A unique prefix for scratch file names.
     pub name: &'a str,
     /// The memory budget for the runs' blocks and read-ahead buffers.
@@ -73,22 +73,22 @@ impl<'a> SortedRuns<'a> {
         buckets: &[Bucket],
         context: MergeContext<'a>,
     ) -> Result<SortedRuns<'a>, TaskError> {
-        let places = buckets.iter().flat_map(|bucket| {
-            let place = |run: &Run| RunLocation {
+        let runs = buckets.iter().flat_map(|bucket| {
+            let location = |run: &Run| RunLocation {
                 origin: Origin::Fetched,
                 file: bucket.file,
                 bucket: bucket.bucket,
                 run: *run,
             };
-            bucket.runs.iter().map(place)
+            bucket.runs.iter().map(location)
         });
-        let mut places: Vec<RunLocation> = places.filter(|place| place.run.records > 0).collect();
-        let mut scratch = Scratch::new(context.folder, context.name);
+        let mut runs: Vec<RunLocation> = runs.filter(|location| location.run.records > 0).collect();
+        let mut scratch = Scratch::new(context.dir, context.name);
         let mut scratch_bytes = 0;
-        while let Some(passed) = pass(&places, &context, &mut scratch, &mut scratch_bytes)? {
-            places = passed;
+        while let Some(merged) = pass(&runs, &context, &mut scratch, &mut scratch_bytes)? {
+            runs = merged;
         }
-        Ok(SortedRuns { context, scratch, places, scratch_bytes })
+        Ok(SortedRuns { context, scratch, places: runs, scratch_bytes })
     }
 
     /// Starts the final merge.
@@ -98,57 +98,59 @@ impl<'a> SortedRuns<'a> {
 
     /// Returns the total number of records.
     pub(crate) fn records(&self) -> u64 {
-        self.places.iter().map(|place| place.run.records).sum()
+        self.places.iter().map(|location| location.run.records).sum()
     }
 }
 
 /// Runs one intermediate pass, which merges groups of runs from the front until the rest fits.
 /// Returns `None` if no pass is needed.
 fn pass(
-    places: &[RunLocation],
+    runs: &[RunLocation],
     context: &MergeContext<'_>,
     scratch: &mut Scratch,
     scratch_bytes: &mut u64,
 ) -> Result<Option<Vec<RunLocation>>, TaskError> {
     let budget = context.memory_bytes;
-    let mut left: u64 = places.iter().map(RunLocation::memory).sum();
-    if left <= budget || places.len() <= RUNS_MIN {
+    let mut remaining_bytes: u64 = runs.iter().map(RunLocation::memory).sum();
+    if remaining_bytes <= budget || runs.len() <= RUNS_MIN {
         return Ok(None);
     }
     let mut merged: Vec<RunLocation> = Vec::new();
-    let mut rest = places;
+    let mut rest = runs;
     while !rest.is_empty() {
-        let settled: u64 = merged.iter().map(RunLocation::memory).sum();
-        if settled + left <= budget {
+        let merged_bytes: u64 = merged.iter().map(RunLocation::memory).sum();
+        if merged_bytes + remaining_bytes <= budget {
             break;
         }
         let length = group_length(rest, budget);
         let (group, after) = rest.split_at_checked(length).unwrap_or((rest, &[]));
-        left -= group.iter().map(RunLocation::memory).sum::<u64>();
+        remaining_bytes -= group.iter().map(RunLocation::memory).sum::<u64>();
         rest = after;
         if let [single] = group {
             merged.push(*single);
             continue;
         }
-        let place = merge_to_scratch(group, context, scratch)?;
-        *scratch_bytes += place.run.stored_bytes;
-        merged.push(place);
+        let location = merge_to_scratch(group, context, scratch)?;
+        *scratch_bytes += location.run.stored_bytes;
+        merged.push(location);
     }
     merged.extend_from_slice(rest);
     scratch.forget_all_but(|file| {
-        merged.iter().any(|place| place.origin == Origin::Scratch && place.file.map == file)
+        merged
+            .iter()
+            .any(|location| location.origin == Origin::Scratch && location.file.map == file)
     });
     Ok(Some(merged))
 }
 
 /// Returns how many leading runs can be merged at once.
-fn group_length(places: &[RunLocation], budget: u64) -> usize {
+fn group_length(runs: &[RunLocation], budget: u64) -> usize {
     let mut sum = 0;
-    let fitting = places.iter().take_while(|place| {
-        sum += place.memory();
+    let fitting = runs.iter().take_while(|location| {
+        sum += location.memory();
         sum <= budget
     });
-    fitting.count().max(RUNS_MIN).min(places.len())
+    fitting.count().max(RUNS_MIN).min(runs.len())
 }
 
 fn merge_to_scratch(
@@ -156,33 +158,35 @@ fn merge_to_scratch(
     context: &MergeContext<'_>,
     scratch: &mut Scratch,
 ) -> Result<RunLocation, TaskError> {
-    let mut pen = scratch.begin()?;
+    let mut writer = scratch.begin()?;
     let mut merge = open(group, context, scratch)?;
     while let Some((key, value)) = merge.current() {
-        pen.push(key, value)?;
+        writer.push(key, value)?;
         merge.advance()?;
     }
     drop(merge);
-    let (file, run) = scratch.finish(pen)?;
+    let (file, run) = scratch.finish(writer)?;
     Ok(RunLocation { origin: Origin::Scratch, file, bucket: 0, run })
 }
 
 fn open<'b>(
-    places: &[RunLocation],
+    runs: &[RunLocation],
     context: &MergeContext<'b>,
     scratch: &'b Scratch,
 ) -> Result<Merge<'b>, TaskError> {
     // Spend the rest of the budget on larger read-ahead buffers.
-    let least: u64 = places.iter().map(RunLocation::memory).sum();
-    let spare = context.memory_bytes.saturating_sub(least) / places.len().max(1) as u64;
-    let ahead = (72 * 1024 + usize::try_from(spare).unwrap_or(usize::MAX / 2)).min(AHEAD_BYTES);
-    let readers = places.iter().map(|place| {
-        let fetch = match place.origin {
+    let required: u64 = runs.iter().map(RunLocation::memory).sum();
+    let spare = context.memory_bytes.saturating_sub(required) / runs.len().max(1) as u64;
+    let read_ahead =
+        (72 * 1024 + usize::try_from(spare).unwrap_or(usize::MAX / 2)).min(AHEAD_BYTES);
+    let readers = runs.iter().map(|location| {
+        let fetch = match location.origin {
             Origin::Fetched => context.fetch,
             Origin::Scratch => scratch,
         };
-        let reader = RunReader::new(fetch, &place.file, place.bucket, place.run, ahead);
-        (reader, place.origin == Origin::Scratch)
+        let reader =
+            RunReader::new(fetch, &location.file, location.bucket, location.run, read_ahead);
+        (reader, location.origin == Origin::Scratch)
     });
     let tree = LoserTree::new(readers.collect(), scratch)?;
     Ok(Merge { tree, monitor: context.monitor, until_check: RECORDS_PER_CHECK })

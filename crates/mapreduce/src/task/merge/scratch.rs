@@ -31,8 +31,8 @@ impl ScratchWriter {
 }
 
 impl Scratch {
-    pub(super) fn new(folder: &Path, name: &str) -> Scratch {
-        Scratch { prefix: folder.join(name), next: 0, files: BTreeMap::new() }
+    pub(super) fn new(dir: &Path, name: &str) -> Scratch {
+        Scratch { prefix: dir.join(name), next: 0, files: BTreeMap::new() }
     }
 
     /// Creates a scratch file.
@@ -51,15 +51,15 @@ impl Scratch {
     /// Finishes a scratch file, and returns its identity and its run.
     pub(super) fn finish(
         &mut self,
-        mut pen: ScratchWriter,
+        mut scratch_file: ScratchWriter,
     ) -> Result<(FileIdentity, Run), TaskError> {
-        let written = pen.writer.end_run().and_then(|()| pen.writer.finish());
-        written.map_err(|source| TaskError::files("write", &pen.path, source))?;
-        let opened = ShuffleFile::open(&pen.path, pen.number);
+        let written = scratch_file.writer.end_run().and_then(|()| scratch_file.writer.finish());
+        written.map_err(|source| TaskError::files("write", &scratch_file.path, source))?;
+        let opened = ShuffleFile::open(&scratch_file.path, scratch_file.number);
         let file = opened.map_err(|error| self.error(&error))?;
         let bucket = file.bucket(0).map_err(|error| self.error(&error))?;
         let identity = *file.identity();
-        self.files.insert(pen.number, (pen.path, file));
+        self.files.insert(scratch_file.number, (scratch_file.path, file));
         Ok((identity, bucket.runs.first().copied().unwrap_or_default()))
     }
 
@@ -87,9 +87,9 @@ impl Fetch for Scratch {
         self.files.get(&map).ok_or_else(lost)?.1.bucket(bucket)
     }
 
-    fn read(&self, map: u32, offset: u64, room: &mut [u8]) -> Result<(), ShuffleError> {
+    fn read(&self, map: u32, offset: u64, buf: &mut [u8]) -> Result<(), ShuffleError> {
         let lost = || ShuffleError::Lost { map, reason: "scratch file not found".into() };
-        self.files.get(&map).ok_or_else(lost)?.1.read(offset, room)
+        self.files.get(&map).ok_or_else(lost)?.1.read(offset, buf)
     }
 }
 

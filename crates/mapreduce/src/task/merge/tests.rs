@@ -11,9 +11,8 @@ use crate::task::Unwatched;
 type Pair = (Vec<u8>, Vec<u8>);
 
 /// Writes each run as the output of a separate map task.
-fn written(folder: &Path, runs: &[Vec<Pair>]) -> (LocalFetch, Vec<Bucket>) {
-    let paths: Vec<PathBuf> =
-        (0..runs.len()).map(|map| folder.join(format!("map-{map}"))).collect();
+fn written(dir: &Path, runs: &[Vec<Pair>]) -> (LocalFetch, Vec<Bucket>) {
+    let paths: Vec<PathBuf> = (0..runs.len()).map(|map| dir.join(format!("map-{map}"))).collect();
     for (map, run) in runs.iter().enumerate() {
         let identity = FileIdentity { job: 1, map: map as u32, attempt: 1, buckets: 1 };
         let mut writer = ShuffleWriter::create(&paths[map], identity).unwrap();
@@ -30,11 +29,11 @@ fn written(folder: &Path, runs: &[Vec<Pair>]) -> (LocalFetch, Vec<Bucket>) {
 
 /// Returns the merged pairs and the number of bytes written to scratch files.
 fn merged(runs: &[Vec<Pair>], memory_bytes: u64) -> (Vec<Pair>, u64) {
-    let folder = tempfile::tempdir().unwrap();
-    let (fetch, buckets) = written(folder.path(), runs);
+    let dir = tempfile::tempdir().unwrap();
+    let (fetch, buckets) = written(dir.path(), runs);
     let context = MergeContext {
         fetch: &fetch,
-        folder: folder.path(),
+        dir: dir.path(),
         name: "test",
         memory_bytes,
         monitor: &Unwatched,
@@ -49,20 +48,20 @@ fn merged(runs: &[Vec<Pair>], memory_bytes: u64) -> (Vec<Pair>, u64) {
     drop(merge);
     let scratch_bytes = sorted.scratch_bytes;
     drop(sorted);
-    let left: Vec<String> = std::fs::read_dir(folder.path())
+    let leftovers: Vec<String> = std::fs::read_dir(dir.path())
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .filter(|name| !name.starts_with("map-"))
         .collect();
-    assert_eq!(left, Vec::<String>::new(), "scratch files are left");
+    assert_eq!(leftovers, Vec::<String>::new(), "scratch files are left");
     (pairs, scratch_bytes)
 }
 
 /// Returns the concatenated runs, stably sorted by key.
 fn expected(runs: &[Vec<Pair>]) -> Vec<Pair> {
-    let mut all: Vec<Pair> = runs.concat();
-    all.sort_by(|one, two| one.0.cmp(&two.0));
-    all
+    let mut pairs: Vec<Pair> = runs.concat();
+    pairs.sort_by(|a, b| a.0.cmp(&b.0));
+    pairs
 }
 
 fn numbered(runs: Vec<Vec<Vec<u8>>>) -> Vec<Vec<Pair>> {
@@ -82,7 +81,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn runs_are_merged_in_order_and_equal_keys_in_the_order_of_the_runs(
+    fn merge_is_sorted_and_stable(
         keys in prop::collection::vec(
             prop::collection::vec(prop::collection::vec(0_u8..3, 0..12), 0..30),
             0..20,
@@ -95,7 +94,7 @@ proptest! {
 }
 
 #[test]
-fn thousands_of_runs_are_merged_in_passes() {
+fn merges_many_runs_in_passes() {
     let keys = (0..3000_u32).map(|run| {
         (0..20)
             .map(move |n: u32| (run.wrapping_mul(2_654_435_761) ^ (n << 27)).to_be_bytes().to_vec())
@@ -108,11 +107,11 @@ fn thousands_of_runs_are_merged_in_passes() {
 }
 
 #[test]
-fn only_as_many_runs_are_merged_before_as_needed() {
+fn intermediate_pass_is_minimal() {
     // Each run needs a little over 200 bytes, so four of the five fit.
     let runs: Vec<Vec<Pair>> = (0..5).map(|run| vec![(vec![run; 100], vec![run; 100])]).collect();
-    let one = merged(&runs[..1], 1).1;
-    assert_eq!(one, 0);
+    let single_run_bytes = merged(&runs[..1], 1).1;
+    assert_eq!(single_run_bytes, 0);
     let (pairs, scratch_bytes) = merged(&runs, 1000);
     assert!(pairs == expected(&runs));
     assert!(scratch_bytes > 0 && scratch_bytes < 1000, "{scratch_bytes}");

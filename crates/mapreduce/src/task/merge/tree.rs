@@ -40,8 +40,8 @@ impl<'a> LoserTree<'a> {
         let mut winners: Vec<u32> = vec![0; count];
         winners.extend(0..count as u32);
         for node in (1..count).rev() {
-            let of = |node: usize| winners.get(node).copied().unwrap_or_default();
-            let (left, right) = (of(2 * node), of(2 * node + 1));
+            let winner_at = |node: usize| winners.get(node).copied().unwrap_or_default();
+            let (left, right) = (winner_at(2 * node), winner_at(2 * node + 1));
             let left_wins = tree.precedes(left as usize, right as usize);
             let (winner, loser) = if left_wins { (left, right) } else { (right, left) };
             if let (Some(won), Some(lost)) = (winners.get_mut(node), tree.losers.get_mut(node)) {
@@ -69,8 +69,8 @@ impl<'a> LoserTree<'a> {
         while node > 0 {
             let Some(loser) = self.losers.get(node).copied() else { break };
             if self.precedes(loser as usize, winner) {
-                if let Some(place) = self.losers.get_mut(node) {
-                    *place = winner as u32;
+                if let Some(slot) = self.losers.get_mut(node) {
+                    *slot = winner as u32;
                 }
                 winner = loser as usize;
             }
@@ -97,8 +97,8 @@ impl<'a> LoserTree<'a> {
     }
 
     #[inline]
-    fn precedes(&self, one: usize, two: usize) -> bool {
-        let (Some(first), Some(second)) = (self.heads.get(one), self.heads.get(two)) else {
+    fn precedes(&self, a: usize, b: usize) -> bool {
+        let (Some(first), Some(second)) = (self.heads.get(a), self.heads.get(b)) else {
             return false;
         };
         if first.ended || second.ended {
@@ -108,7 +108,7 @@ impl<'a> LoserTree<'a> {
             return first.prefix < second.prefix;
         }
         let key = |run: usize| self.readers.get(run).map(|(reader, _)| reader.key());
-        (key(one), one) < (key(two), two)
+        (key(a), a) < (key(b), b)
     }
 }
 
