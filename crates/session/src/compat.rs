@@ -396,3 +396,72 @@ impl<T: Host> host::Telemetry for T {
         Host::reset_statistics(self);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kontiki_types::ClientId;
+
+    use super::*;
+    use crate::{Connection, ConnectionLimits};
+
+    /// Implements only the required methods of the released trait.
+    struct ReleasedHost;
+
+    impl Host for ReleasedHost {
+        fn log_time(&self) -> LogTime {
+            LogTime(0)
+        }
+        fn atlas(&self) -> Arc<RoutingTable> {
+            Arc::default()
+        }
+        fn node_id(&self) -> NodeId {
+            NodeId(1)
+        }
+        fn redirect(&self) -> Redirect {
+            Redirect::Auto
+        }
+        fn wall_clock(&self) -> Duration {
+            Duration::ZERO
+        }
+        fn random(&self) -> u64 {
+            0
+        }
+        fn authenticate(&self, _: &[u8], _: &[u8]) -> Option<bool> {
+            None
+        }
+        fn info(&self, _: &[String]) -> String {
+            "text".to_owned()
+        }
+        fn client_list(&self, _: &[u64], _: Option<&str>) -> String {
+            String::new()
+        }
+        fn describe(&self, _: u64, _: &Description) {}
+        fn client_kill(&self, _: &KillFilter) -> usize {
+            0
+        }
+        fn config_get(&self, _: &[Bytes]) -> Vec<(String, String)> {
+            Vec::new()
+        }
+        fn config_set(&self, name: &str, _: &[u8]) -> Result<(), String> {
+            Err(name.to_owned())
+        }
+        fn replicas_in_quorum(&self) -> usize {
+            0
+        }
+        fn slow_commands(&self) -> u64 {
+            0
+        }
+    }
+
+    #[test]
+    fn released_host_drives_a_connection() {
+        let mut connection =
+            Connection::new(1, ClientId::default(), true, ConnectionLimits::default());
+        let host: &dyn Host = &ReleasedHost;
+        assert_eq!(host.node_id(), NodeId(1));
+        connection.command(&["INFO".into()], host, &mut Vec::new());
+        let args = ["CONFIG", "SET", "name", "value"].map(Bytes::from);
+        connection.command(&args, &ReleasedHost, &mut Vec::new());
+        assert_eq!(&connection.output()[..], b"$4\r\ntext\r\n-ERR name\r\n");
+    }
+}

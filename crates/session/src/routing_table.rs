@@ -208,7 +208,7 @@ impl RoutingTable {
 mod tests {
     use super::*;
 
-    fn atlas(leader: Option<u64>, alive: [bool; 3]) -> RoutingTable {
+    fn routing_table(leader: Option<u64>, alive: [bool; 3]) -> RoutingTable {
         let nodes = [1, 2, 3].map(NodeId);
         let place = GroupPlace { leader: leader.map(NodeId), nodes: nodes.to_vec() };
         let alive = nodes.into_iter().zip(alive);
@@ -233,7 +233,7 @@ mod tests {
             (Some(1), [true, false, false], Some(Unserved::NoMajority { group, heard: 1, of: 3 })),
         ];
         for (leader, alive, expected) in cases {
-            assert_eq!(atlas(leader, alive).unserved(), expected, "{leader:?} {alive:?}");
+            assert_eq!(routing_table(leader, alive).unserved(), expected, "{leader:?} {alive:?}");
         }
         assert_eq!(RoutingTable::default().unserved(), Some(Unserved::NoLeader(group)));
     }

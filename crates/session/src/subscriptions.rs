@@ -212,7 +212,7 @@ mod tests {
         let message = Message { topic, channel: channel.into(), payload: Bytes::new() };
         let mut heard = Vec::new();
         let count = all.spread(&message, |connection, one| {
-            let Heard::Message { pattern, .. } = one else { panic!("{one:?} is no message") };
+            let Heard::Message { pattern, .. } = one else { panic!("{one:?} is not a message") };
             heard.push((connection, pattern));
         });
         assert_eq!(count, heard.len());

@@ -1,7 +1,7 @@
 //! Per-command accounting for the node's statistics and slow log.
 //!
 //! A command's latency runs from when it is read until its answer is known, which for a write is
-//! after a majority has it on disk. Timestamps come from the driver ([`Connection::set_clock`]).
+//! after a majority has it on disk. Timestamps come from the driver ([`set_clock`](super::Connection::set_clock)).
 //! The connection reads the clock itself only for potentially slow commands that it executes
 //! locally.
 //!
@@ -14,8 +14,10 @@ use kontiki_kv::Reply;
 use kontiki_kv::table::{CommandId, Entry, Flag};
 use kontiki_types::Instant;
 
-use crate::connection::{CommandState, Connection, Item, Step};
-use crate::host::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Description, Host, SlowCall};
+use super::Step;
+use super::args::redact_secrets;
+use super::client::ClientState;
+use crate::host::{ARGUMENT_BYTES_MAX, ARGUMENTS_MAX, Call, Clock, SlowCall, Telemetry};
 
 /// Bytes of arguments that a connection retains for its commands in flight. Beyond it, only each
 /// command's name and argument count are kept.
@@ -25,8 +27,8 @@ const ARGUMENT_LOG_BYTES_MAX: usize = 64 << 10;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct CommandRecord {
     command: Option<CommandId>,
-    began: Instant,
-    ended: Instant,
+    start: Instant,
+    end: Instant,
     is_rejected: bool,
     /// Offset of its arguments in the argument log.
     arguments: u64,
@@ -47,14 +49,23 @@ pub(crate) struct Accounting {
 }
 
 impl Accounting {
+    pub(crate) fn now(&self) -> Instant {
+        self.now
+    }
+
+    /// Advances the clock. It never goes back.
+    pub(crate) fn set_now(&mut self, now: Instant) {
+        self.now = self.now.max(now);
+    }
+
     /// Starts the record of a newly read command.
     pub(crate) fn begin(&mut self, args: &[Bytes]) {
         let arguments = self.arguments.end();
         self.arguments.add(args);
         self.current = CommandRecord {
             command: CommandId::of(args),
-            began: self.now,
-            ended: self.now,
+            start: self.now,
+            end: self.now,
             arguments,
             ..CommandRecord::default()
         };
@@ -66,28 +77,36 @@ impl Accounting {
         self.last.map(CommandId::entry)
     }
 
+    pub(crate) fn command_id(&self) -> Option<CommandId> {
+        self.last
+    }
+
+    pub(crate) fn is_exec(&self) -> bool {
+        self.command().is_some_and(|entry| entry.name == "exec")
+    }
+
     /// Marks the current command as unknown, because its subcommand does not exist.
-    pub(crate) fn is_unknown(&mut self) {
+    pub(crate) fn mark_unknown(&mut self) {
         (self.current.command, self.last) = (None, None);
     }
 
     /// Marks the current command as rejected.
-    pub(crate) fn reject(&mut self) {
+    pub(crate) fn mark_rejected(&mut self) {
         self.current.is_rejected = true;
     }
 
     /// Returns whether the current command, which resulted in `step`, was rejected.
-    pub(crate) fn is_refused(&self, step: &Step) -> bool {
+    pub(crate) fn is_rejected(&self, step: &Step) -> bool {
         self.current.is_rejected
             || matches!(step, Step::Reply(Reply::Error(line)) if is_refusal(line))
     }
 
     /// Ends the timing of a command that the connection executed locally.
-    pub(crate) fn answered_here(&mut self, host: &dyn Host) {
+    pub(crate) fn end_local(&mut self, clock: &dyn Clock) {
         let command = self.current.command.map(CommandId::entry);
         if command.is_some_and(|entry| !entry.is(Flag::Fast)) {
-            self.now = self.now.max(host.now());
-            self.current.ended = self.now;
+            self.set_now(clock.now());
+            self.current.end = self.now;
         }
     }
 
@@ -96,143 +115,75 @@ impl Accounting {
         let next = CommandRecord { arguments: self.current.arguments, ..CommandRecord::default() };
         std::mem::replace(&mut self.current, next)
     }
-}
 
-impl CommandRecord {
-    /// Excludes the time spent blocked from the command's latency.
-    pub(crate) fn has_waited(&mut self) {
-        self.began = self.ended;
+    /// Defers counting the current command, which `MULTI` has queued, until it executes.
+    pub(crate) fn defer_to_exec(&mut self) {
+        self.queued.extend(self.current.command.take());
     }
 
-    /// Records the current time as the command's completion.
-    pub(crate) fn end(&mut self, account: &Accounting) {
-        self.ended = account.now;
-    }
-}
-
-impl Connection {
-    /// Sets the time at which the following commands were read, or the following answers arrived.
-    pub fn set_clock(&mut self, now: Instant) {
-        self.account.now = self.account.now.max(now);
-    }
-
-    /// Returns the connection's current time.
-    pub fn clock(&self) -> Instant {
-        self.account.now
-    }
-
-    /// Returns the last command received, or `None` if it was unknown.
-    pub fn last_command(&self) -> Option<CommandId> {
-        self.account.last
-    }
-
-    /// Returns the connection's attributes for `CLIENT LIST`.
-    pub fn description(&self) -> &Description {
-        &self.description
-    }
-
-    /// Tracks the commands queued by `MULTI`, which are counted only when they execute.
-    pub(crate) fn follow(&mut self, step: &Step, args: &[Bytes]) {
-        let account = &mut self.account;
-        if self.transaction.is_some() {
-            if matches!(step, Step::Reply(Reply::Simple("QUEUED"))) {
-                account.queued.extend(account.current.command.take());
-                self.description.queued_bytes += args.iter().map(Bytes::len).sum::<usize>();
-            }
-        } else if self.description.queued_bytes > 0 {
-            self.description.queued_bytes = 0;
-            let queued = std::mem::take(&mut account.queued);
-            if account.command().is_some_and(|entry| entry.name == "exec") {
-                account.current.inner = queued;
-            }
+    /// Attributes the queued commands to the current command if it is `EXEC`, or else drops them.
+    pub(crate) fn end_transaction(&mut self) {
+        let queued = std::mem::take(&mut self.queued);
+        if self.is_exec() {
+            self.current.inner = queued;
         }
     }
 
-    /// Reports a command to the node as its reply leaves the queue.
-    pub(crate) fn count(&mut self, item: &Item, host: &dyn Host) {
-        match &item.state {
-            CommandState::Ready(reply) => self.report(&item.noted, Some(reply), host),
-            _ => self.report(&item.noted, None, host),
-        }
-    }
-
-    /// Reports a command that gets no reply.
-    pub(crate) fn count_silent(&mut self, host: &dyn Host) {
-        let noted = self.account.take();
-        self.report(&noted, None, host);
-    }
-
-    fn report(&mut self, noted: &CommandRecord, reply: Option<&Reply>, host: &dyn Host) {
-        let micros = micros_between(noted.began, noted.ended);
+    /// Reports a finished command to the node's statistics and slow log.
+    pub(crate) fn report(
+        &self,
+        record: &CommandRecord,
+        reply: Option<&Reply>,
+        client: &ClientState,
+        telemetry: &dyn Telemetry,
+    ) {
+        let micros = micros_between(record.start, record.end);
         let call = |command, reply: Option<&Reply>| {
             let error = match reply {
                 Some(Reply::Error(line)) => Some(&line[..]),
                 _ => None,
             };
-            let is_rejected = noted.is_rejected || error.is_some_and(is_refusal);
-            host.record_call(&Call { command, micros, error, is_rejected })
+            let is_rejected = record.is_rejected || error.is_some_and(is_refusal);
+            telemetry.record_call(&Call { command, micros, error, is_rejected })
         };
         // Each command in a transaction is charged the latency of the whole transaction.
         if let Some(Reply::Array(replies)) = reply {
-            for (command, reply) in noted.inner.iter().zip(replies) {
+            for (command, reply) in record.inner.iter().zip(replies) {
                 call(Some(*command), Some(reply));
             }
         }
-        if call(noted.command, reply) {
-            host.record_slow_call(SlowCall {
+        if call(record.command, reply) {
+            telemetry.record_slow_call(SlowCall {
                 micros,
-                args: self.account.arguments.read(noted.arguments),
-                connection: self.id,
-                name: self.description.name.clone(),
+                args: self.arguments.read(record.arguments),
+                connection: client.id(),
+                name: client.description().name.clone(),
             });
         }
-        let next = self.queue.front().map(|item| item.noted.arguments);
-        let held = self.held.is_some().then_some(self.account.current.arguments);
-        self.account.arguments.forget(next.or(held));
+    }
+
+    /// Discards the arguments of reported commands. `oldest` is the first queued command's record,
+    /// and `is_held` whether the current command is held back.
+    pub(crate) fn trim_arguments(&mut self, oldest: Option<&CommandRecord>, is_held: bool) {
+        let oldest = oldest.or(is_held.then_some(&self.current));
+        self.arguments.trim(oldest.map(|record| record.arguments));
     }
 }
 
-fn micros_between(began: Instant, ended: Instant) -> u64 {
-    u64::try_from(ended.since(began).as_micros()).unwrap_or(u64::MAX)
+impl CommandRecord {
+    /// Excludes the time spent blocked from the command's latency.
+    pub(crate) fn exclude_wait(&mut self) {
+        self.start = self.end;
+    }
+
+    /// Records the current time as the command's completion.
+    pub(crate) fn end(&mut self, now: Instant) {
+        self.end = now;
+    }
 }
 
-fn is(arg: &[u8], word: &[u8]) -> bool {
-    arg.eq_ignore_ascii_case(word)
-}
-
-/// Returns a command's arguments with passwords and user names redacted.
-pub(crate) fn without_secrets(args: &[Bytes]) -> impl Iterator<Item = &[u8]> {
-    let is_named = |name: &[u8], sub: &[u8]| {
-        is(&args[0], name) && args.get(1).is_some_and(|second| is(second, sub))
-    };
-    // A malformed request may have its secret in any position, so redact all arguments from this
-    // index on.
-    let hidden_from = match () {
-        () if is(&args[0], b"auth") => 1,
-        () if is_named(b"acl", b"setuser") => 2,
-        () if is_named(b"acl", b"dryrun") && args.len() > 4 && may_have_secrets(&args[3]) => 4,
-        () => usize::MAX,
-    };
-    let (is_hello, is_config) = (is(&args[0], b"hello"), is_named(b"config", b"set"));
-    args.iter().enumerate().map(move |(at, arg)| {
-        let follows_auth = || args[at.saturating_sub(2)..at].iter().any(|it| is(it, b"auth"));
-        let is_secret = at >= hidden_from
-            || is_hello && follows_auth()
-            || is_config && at > 2 && is_secret_setting(&args[at - 1]);
-        if is_secret { &b"(redacted)"[..] } else { arg }
-    })
-}
-
-fn may_have_secrets(command: &[u8]) -> bool {
-    [&b"acl"[..], b"auth", b"config", b"hello"].iter().any(|name| is(command, name))
-}
-
-/// Returns whether a setting holds a credential, such as `requirepass`, `masterauth` or
-/// `tls-key-file-pass`. `CONFIG SET` rejects all of these, but a rejected command is logged too.
-fn is_secret_setting(name: &[u8]) -> bool {
-    let name = &name[..name.len().min(ARGUMENT_BYTES_MAX)];
-    let has = |part: &[u8]| name.windows(part.len()).any(|window| is(window, part));
-    [&b"pass"[..], b"auth", b"secret", b"token", b"user"].into_iter().any(has)
+fn micros_between(start: Instant, end: Instant) -> u64 {
+    u64::try_from(end.since(start).as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Returns whether an error means that the command was not executed.
@@ -269,7 +220,7 @@ impl ArgumentLog {
         let kept = if self.bytes.len() > ARGUMENT_LOG_BYTES_MAX { kept.min(1) } else { kept };
         self.number(args.len());
         self.number(kept);
-        for arg in without_secrets(args).take(kept) {
+        for arg in redact_secrets(args).take(kept) {
             self.number(arg.len());
             self.bytes.extend(&arg[..arg.len().min(ARGUMENT_BYTES_MAX)]);
         }
@@ -303,7 +254,7 @@ impl ArgumentLog {
     }
 
     /// Discards everything before offset `place`, or the whole log if it is `None`.
-    fn forget(&mut self, place: Option<u64>) {
+    fn trim(&mut self, place: Option<u64>) {
         let upto = place.unwrap_or_else(|| self.end()).max(self.start);
         let count = usize::try_from(upto - self.start).unwrap_or(usize::MAX).min(self.bytes.len());
         self.bytes.drain(..count);
@@ -334,9 +285,9 @@ mod tests {
         assert_eq!(arguments.read(places[1]), [&args("set k")[..], &[shown.into()]].concat());
         let mut shown = vec![Bytes::from_static(b"a"); 31];
         shown.push("... (9 more arguments)".into());
-        arguments.forget(Some(places[2]));
+        arguments.trim(Some(places[2]));
         assert_eq!(arguments.read(places[2]), shown);
-        arguments.forget(None);
+        arguments.trim(None);
         assert!(arguments.bytes.is_empty());
     }
 

@@ -14,12 +14,13 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::streams::XReadGroup;
 use kontiki_kv::command::{Blocking, Parsed, Read};
 use kontiki_types::injection::{InjectedBug, injected};
-use kontiki_types::{Instant, LogTime, Seq, Slot};
+use kontiki_types::{ClientId, Instant, LogTime, Seq, Slot};
 
+use super::cluster::CROSS_SLOT;
 use super::pipeline::order::OrderScope;
-use super::route::CROSS_SLOT;
+use super::pipeline::queue::ReplyQueue;
 use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS};
-use super::{CommandState, Connection, HeldCommand, Item, Step, error, reply_of};
+use super::{CommandState, Connection, HeldCommand, QueueItem, Step, error, into_reply};
 use crate::host::{AsHost, CrossSlot, Host};
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, Ask, FIRST_GROUP, Failure, Request, Target};
@@ -27,6 +28,7 @@ use crate::types::{Answer, Ask, FIRST_GROUP, Failure, Request, Target};
 /// A blocked command.
 #[derive(Debug)]
 pub(crate) struct Blocked {
+    client: ClientId,
     attempts: Vec<Parsed>,
     /// A command that covers all keys, to be executed in place of any single attempt.
     whole: Option<Parsed>,
@@ -79,11 +81,11 @@ enum PendingOp {
     Attempt {
         part: usize,
         ticket: u64,
-        reach: OrderScope,
+        scope: OrderScope,
         seq: Option<Seq>,
     },
     /// A cross-slot attempt for this part, with its first ticket.
-    Joint {
+    Txn {
         part: usize,
         first: u64,
         txn: Box<CrossGroupTxn>,
@@ -104,7 +106,7 @@ enum Registration {
 }
 
 impl Blocked {
-    fn new(blocking: Blocking, routing: &RoutingTable) -> Self {
+    fn new(client: ClientId, blocking: Blocking, routing: &RoutingTable) -> Self {
         let Blocking { mut attempts, whole, timeout_ms } = blocking;
         let mut whole = whole.filter(|whole| !routing.is_sharded() || whole.slot().is_some());
         let only_reads = attempts.iter().all(|attempt| matches!(attempt, Parsed::Read(_)));
@@ -112,6 +114,7 @@ impl Blocked {
             attempts = vec![whole];
         }
         Self {
+            client,
             parts: parts(&attempts, routing),
             attempts,
             whole,
@@ -136,7 +139,7 @@ impl Blocked {
 
     /// Returns whether no operation is in flight, so that closing the connection would lose
     /// nothing.
-    pub(super) fn only_waits(&self) -> bool {
+    pub(super) fn is_idle(&self) -> bool {
         matches!(self.under_way, PendingOp::Nothing)
     }
 
@@ -152,6 +155,64 @@ impl Blocked {
             part.state == PartState::Asked && part.attempts.first().is_some_and(|&at| at < attempt)
         };
         (!self.parts.iter().any(is_open)).then_some((part, attempt))
+    }
+
+    fn register_parts(
+        &mut self,
+        queue: &mut ReplyQueue,
+        wish: Registration,
+        requests: &mut Vec<Request>,
+    ) {
+        for part in &mut self.parts {
+            part.ticket = queue.take_ticket();
+        }
+        requests.extend(self.parts.iter().map(|part| self.request_to_wait(part, wish)));
+    }
+
+    /// Sends each part a read about its attempts.
+    fn ask_parts(
+        &mut self,
+        queue: &mut ReplyQueue,
+        requests: &mut Vec<Request>,
+        question: impl Fn(Vec<Parsed>) -> Read,
+    ) {
+        for at in 0..self.parts.len() {
+            let attempts = self.attempts_of(&self.parts[at]);
+            let part = &mut self.parts[at];
+            (part.ticket, part.state) = (queue.take_ticket(), PartState::Asked);
+            let ask = Ask::Read(question(attempts));
+            requests.push(Request { ticket: part.ticket, to: part.to, ask });
+        }
+    }
+
+    fn request_to_wait(&self, part: &Part, wish: Registration) -> Request {
+        let attempts = match wish {
+            Registration::Leave => Vec::new(),
+            _ => self.attempts_of(part),
+        };
+        let (client, since, is_new) = (self.client, self.since, wish == Registration::Begin);
+        let read = Read::Wait { client, since, is_new, attempts };
+        Request { ticket: part.ticket, to: part.to, ask: Ask::Read(read) }
+    }
+
+    fn cancel_registrations(&self, requests: &mut Vec<Request>) {
+        if let PendingOp::Beginning | PendingOp::LastLook = self.under_way {
+            return;
+        }
+        let waits = |part: &&Part| matches!(part.state, PartState::Asked | PartState::Waits);
+        let parts = self.parts.iter().filter(waits);
+        requests.extend(parts.map(|part| self.request_to_wait(part, Registration::Leave)));
+    }
+
+    /// Returns the command's next state: ready if there is a `reply`, and otherwise still blocked.
+    fn into_state(
+        self: Box<Self>,
+        reply: Option<Reply>,
+        requests: &mut Vec<Request>,
+    ) -> CommandState {
+        let Some(reply) = reply else { return CommandState::Blocked(self) };
+        self.cancel_registrations(requests);
+        CommandState::Ready(reply)
     }
 }
 
@@ -178,7 +239,7 @@ impl Connection {
     /// Routes a blocking command.
     pub(super) fn route_blocking(&mut self, blocking: Blocking, host: &dyn Host) -> Step {
         let routing = host.routing_table();
-        let is_asking = std::mem::take(&mut self.cluster_state.is_asking);
+        let is_asking = self.cluster.take_asking();
         let mut slots = Vec::new();
         for attempt in &blocking.attempts {
             attempt.each_key(&mut |key| slots.push(Slot::of(key)));
@@ -186,7 +247,7 @@ impl Connection {
         let first = slots.first().copied().unwrap_or_default();
         if slots.iter().all(|slot| *slot == first)
             && !is_asking
-            && let Some(elsewhere) = self.redirection(first, false, &routing, host)
+            && let Some(elsewhere) = self.cluster.redirect(first, false, &routing, host)
         {
             return Step::Reply(elsewhere);
         }
@@ -194,7 +255,7 @@ impl Connection {
         if routing.is_sharded() && host.cross_slot() == CrossSlot::Refuse && spans() {
             return Step::Reply(error(CROSS_SLOT));
         }
-        Step::Hold(HeldCommand::Blocking(Box::new(Blocked::new(blocking, &routing))))
+        Step::Hold(HeldCommand::Blocking(Box::new(Blocked::new(self.client(), blocking, &routing))))
     }
 
     /// Returns whether a blocked or paused command is stalling the connection.
@@ -205,8 +266,8 @@ impl Connection {
 
     /// Returns when [`Connection::tick`] must next be called, if at all.
     pub fn deadline(&self) -> Option<Instant> {
-        if let Some(paused) = &self.paused {
-            return Some(paused.until);
+        if let Some(until) = self.pause.deadline() {
+            return Some(until);
         }
         let CommandState::Blocked(blocked) = &self.queue.back()?.state else { return None };
         blocked.times_out().into_iter().chain(blocked.paused_until).min()
@@ -218,7 +279,8 @@ impl Connection {
         if self.is_paused() {
             return self.resume(host, requests);
         }
-        let Some(Item { state: CommandState::Blocked(blocked), .. }) = self.queue.back() else {
+        let Some(QueueItem { state: CommandState::Blocked(blocked), .. }) = self.queue.back()
+        else {
             return;
         };
         if blocked.times_out().is_some_and(|until| until <= host.now()) {
@@ -276,19 +338,19 @@ impl Connection {
         let Some(mut blocked) = self.take_blocked() else { return false };
         blocked.end = blocked.end.take().or(end);
         let reply = self.next_step(&mut blocked, host, requests);
-        let state = self.after(blocked, reply, requests);
+        let state = blocked.into_state(reply, requests);
         if let Some(item) = self.queue.back_mut() {
             item.state = state;
-            item.noted.has_waited();
-            item.noted.end(&self.account);
+            item.record.exclude_wait();
+            item.record.end(self.accounting.now());
         }
-        self.write_out(Some(host));
+        self.flush(Some(host));
         true
     }
 
     fn take_blocked(&mut self) -> Option<Box<Blocked>> {
         let state = &mut self.queue.back_mut()?.state;
-        match std::mem::replace(state, CommandState::Ready(Reply::Nil)) {
+        match state.take() {
             CommandState::Blocked(blocked) => Some(blocked),
             other => {
                 *state = other;
@@ -300,39 +362,8 @@ impl Connection {
     /// Cancels the registrations of a client that has disconnected.
     pub fn leave(&mut self, requests: &mut Vec<Request>) {
         if let Some(blocked) = self.take_blocked() {
-            self.cancel_registrations(&blocked, requests);
+            blocked.cancel_registrations(requests);
         }
-    }
-
-    /// Returns the command's next state: ready if there is a `reply`, and otherwise still blocked.
-    fn after(
-        &self,
-        blocked: Box<Blocked>,
-        reply: Option<Reply>,
-        requests: &mut Vec<Request>,
-    ) -> CommandState {
-        let Some(reply) = reply else { return CommandState::Blocked(blocked) };
-        self.cancel_registrations(&blocked, requests);
-        CommandState::Ready(reply)
-    }
-
-    fn cancel_registrations(&self, blocked: &Blocked, requests: &mut Vec<Request>) {
-        if let PendingOp::Beginning | PendingOp::LastLook = blocked.under_way {
-            return;
-        }
-        let waits = |part: &&Part| matches!(part.state, PartState::Asked | PartState::Waits);
-        let parts = blocked.parts.iter().filter(waits);
-        requests.extend(parts.map(|part| self.request_to_wait(part, blocked, Registration::Leave)));
-    }
-
-    fn request_to_wait(&self, part: &Part, blocked: &Blocked, wish: Registration) -> Request {
-        let attempts = match wish {
-            Registration::Leave => Vec::new(),
-            _ => blocked.attempts_of(part),
-        };
-        let (client, since, is_new) = (self.client, blocked.since, wish == Registration::Begin);
-        let read = Read::Wait { client, since, is_new, attempts };
-        Request { ticket: part.ticket, to: part.to, ask: Ask::Read(read) }
     }
 
     /// Starts a blocking command. Returns its state, for the caller to append to the queue, and the
@@ -347,45 +378,16 @@ impl Connection {
         if blocked.timeout_us > 0 {
             blocked.until = Some(Instant(host.now().0.saturating_add(blocked.timeout_us)));
         }
-        let first = self.next_ticket;
+        let first = self.queue.next_ticket();
         if let PendingOp::Beginning = blocked.under_way {
-            self.ask_parts(&mut blocked, requests, |reads| Read::Begin { reads });
+            blocked.ask_parts(&mut self.queue, requests, |reads| Read::Begin { reads });
         } else {
-            self.register_parts(&mut blocked, Registration::Begin, requests);
+            blocked.register_parts(&mut self.queue, Registration::Begin, requests);
         }
         // The tickets are allocated when the item is queued.
-        let tickets = std::mem::replace(&mut self.next_ticket, first) - first;
+        let tickets = self.queue.next_ticket() - first;
+        self.queue.set_next_ticket(first);
         (CommandState::Blocked(blocked), tickets)
-    }
-
-    fn register_parts(
-        &mut self,
-        blocked: &mut Blocked,
-        wish: Registration,
-        requests: &mut Vec<Request>,
-    ) {
-        for part in &mut blocked.parts {
-            part.ticket = self.next_ticket;
-            self.next_ticket += 1;
-        }
-        requests.extend(blocked.parts.iter().map(|part| self.request_to_wait(part, blocked, wish)));
-    }
-
-    /// Sends each part a read about its attempts.
-    fn ask_parts(
-        &mut self,
-        blocked: &mut Blocked,
-        requests: &mut Vec<Request>,
-        question: impl Fn(Vec<Parsed>) -> Read,
-    ) {
-        for at in 0..blocked.parts.len() {
-            let attempts = blocked.attempts_of(&blocked.parts[at]);
-            let part = &mut blocked.parts[at];
-            (part.ticket, part.state) = (self.next_ticket, PartState::Asked);
-            self.next_ticket += 1;
-            let ask = Ask::Read(question(attempts));
-            requests.push(Request { ticket: part.ticket, to: part.to, ask });
-        }
     }
 
     /// Handles an answer to one of the blocked command's requests.
@@ -397,20 +399,14 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        if let PendingOp::Joint { first, .. } = blocked.under_way
+        if let PendingOp::Txn { first, .. } = blocked.under_way
             && (first..first + TICKETS).contains(&ticket)
         {
             return self.on_txn_attempt_answer(blocked, ticket, answer, host, requests);
         }
         let reply = match blocked.under_way {
-            PendingOp::Attempt { part, ticket: own, reach, seq } if own == ticket => {
-                match seq {
-                    Some(seq) => {
-                        self.traffic.write_ends(reach);
-                        self.sequence.answered(seq);
-                    }
-                    None => self.traffic.read_ends(reach),
-                }
+            PendingOp::Attempt { part, ticket: own, scope, seq } if own == ticket => {
+                self.end_request(scope, seq);
                 blocked.under_way = PendingOp::Nothing;
                 self.attempted(&mut blocked, part, answer, host, requests)
             }
@@ -419,7 +415,7 @@ impl Connection {
                 None => None,
             },
         };
-        self.after(blocked, reply, requests)
+        blocked.into_state(reply, requests)
     }
 
     fn on_txn_attempt_answer(
@@ -431,14 +427,14 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> CommandState {
         let reply = match std::mem::replace(&mut blocked.under_way, PendingOp::Nothing) {
-            PendingOp::Joint { part, first, txn } => {
+            PendingOp::Txn { part, first, txn } => {
                 let at = (first, ticket - first);
                 let state = self.on_txn_answer(txn, at, answer, host, requests);
                 self.on_txn_attempt_state(&mut blocked, (part, first), state, host, requests)
             }
             _ => None,
         };
-        self.after(blocked, reply, requests)
+        blocked.into_state(reply, requests)
     }
 
     /// Handles the progress of a cross-slot attempt.
@@ -451,8 +447,8 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
         match state {
-            CommandState::Joint(txn) => {
-                blocked.under_way = PendingOp::Joint { part, first, txn };
+            CommandState::Txn(txn) => {
+                blocked.under_way = PendingOp::Txn { part, first, txn };
                 None
             }
             CommandState::Ready(reply) => {
@@ -481,14 +477,13 @@ impl Connection {
             {
                 return Some(deleted_stream_error(line));
             }
-            answer => return Some(reply_of(answer)),
+            answer => return Some(into_reply(answer)),
         }
         blocked.parts[part].state = PartState::Empty;
         if blocked.end.is_none() {
-            blocked.parts[part].ticket = self.next_ticket;
+            blocked.parts[part].ticket = self.queue.take_ticket();
             blocked.parts[part].state = PartState::Asked;
-            self.next_ticket += 1;
-            requests.push(self.request_to_wait(&blocked.parts[part], blocked, Registration::Stay));
+            requests.push(blocked.request_to_wait(&blocked.parts[part], Registration::Stay));
         }
         self.next_step(blocked, host, requests)
     }
@@ -522,7 +517,7 @@ impl Connection {
                 let first = counts.iter().position(has).and_then(|at| place(at as i64));
                 first.map_or(PartState::Empty, PartState::Called)
             }
-            answer => return Some(reply_of(answer)),
+            answer => return Some(into_reply(answer)),
         };
         self.next_step(blocked, host, requests)
     }
@@ -539,7 +534,7 @@ impl Connection {
             PendingOp::Attempt { .. } if injected(InjectedBug::TimeoutEndsPop) => {
                 return blocked.end.clone();
             }
-            PendingOp::Attempt { .. } | PendingOp::Joint { .. } => return None,
+            PendingOp::Attempt { .. } | PendingOp::Txn { .. } => return None,
             PendingOp::Beginning => return self.begun(blocked, host, requests),
             PendingOp::Nothing | PendingOp::LastLook => {}
         }
@@ -562,9 +557,12 @@ impl Connection {
             let is_empty = blocked.parts.iter().all(|part| part.state == PartState::Empty);
             return is_empty.then_some(end);
         }
-        self.cancel_registrations(blocked, requests);
+        blocked.cancel_registrations(requests);
         blocked.under_way = PendingOp::LastLook;
-        self.ask_parts(blocked, requests, |attempts| Read::Ready { attempts, watches: false });
+        blocked.ask_parts(&mut self.queue, requests, |attempts| Read::Ready {
+            attempts,
+            watches: false,
+        });
         None
     }
 
@@ -599,7 +597,7 @@ impl Connection {
         blocked.parts = parts(&attempts, &host.routing_table());
         blocked.attempts = attempts;
         blocked.under_way = PendingOp::Nothing;
-        self.register_parts(blocked, Registration::Stay, requests);
+        blocked.register_parts(&mut self.queue, Registration::Stay, requests);
         None
     }
 
@@ -615,19 +613,19 @@ impl Connection {
         let command = blocked.whole.as_ref().unwrap_or(one).clone();
         if command.slot().is_none() && host.routing_table().is_sharded() {
             let txn = Box::new(CrossGroupTxn::of_command(command));
-            let first = self.next_ticket;
+            let first = self.queue.next_ticket();
             let state = self.begin_txn(txn, host, requests);
-            self.next_ticket = first + TICKETS;
+            self.queue.set_next_ticket(first + TICKETS);
             return self.on_txn_attempt_state(blocked, (part, first), state, host, requests);
         }
-        let reach = OrderScope::of(&command);
+        let scope = OrderScope::of(&command);
         let (ask, seq) = match command {
             Parsed::Read(read) => {
-                self.traffic.read_begins(reach);
+                self.in_flight.begin_read(scope);
                 (Ask::Read(read), None)
             }
             Parsed::Write(write) => {
-                match self.number_in_order(&write, reach, blocked.parts[part].to, host) {
+                match self.sequence_write(&write, scope, blocked.parts[part].to, host) {
                     Ok(write) => {
                         let seq = write.seq;
                         (Ask::Write(write), Some(seq))
@@ -636,9 +634,8 @@ impl Connection {
                 }
             }
         };
-        let ticket = self.next_ticket;
-        self.next_ticket += 1;
-        blocked.under_way = PendingOp::Attempt { part, ticket, reach, seq };
+        let ticket = self.queue.take_ticket();
+        blocked.under_way = PendingOp::Attempt { part, ticket, scope, seq };
         requests.push(Request { ticket, to: blocked.parts[part].to, ask });
         None
     }

@@ -1,82 +1,123 @@
-//! `CLIENT PAUSE`.
+//! Delayed commands: `CLIENT PAUSE`, and waiting for the topology.
 //!
 //! As in Redis, a paused command waits before it is processed at all, and stalls the later commands
 //! of its connection. A command that would be rejected anyway is not paused. A client that was
 //! already blocked stays blocked, and pops nothing until the pause ends.
 //!
-//! Commands wait for the [topology](super::pipeline::topology) by the same mechanism.
+//! By the same mechanism, commands wait until a newly started node knows whether the store is
+//! sharded. A routing table without a configuration means that one group owns every slot. That is
+//! wrong on a node that has yet to receive the configuration: `FLUSHALL` would empty one group and
+//! succeed.
 
 use bytes::Bytes;
+use kontiki_kv::Reply;
 use kontiki_kv::command::{Parsed, Write, no_writes};
 use kontiki_kv::table::{self, Entry, Flag};
 use kontiki_types::Instant;
 
-use crate::connection::{Connection, parse_bounded};
+use super::args::{may_write, parse_command};
+use super::{Connection, error};
 use crate::host::{Host, Pause};
-use crate::types::{Answer, Ask, FIRST_GROUP, Request, Target};
+use crate::types::{Answer, Ask, FIRST_GROUP, Failure, Request, Target};
 
-/// A paused command.
+/// A connection's paused command, if any.
+#[derive(Debug, Default)]
+pub(crate) struct PauseState {
+    paused: Option<PausedCommand>,
+    /// Deadline for learning the topology. All commands share it, so that a pipeline does not wait
+    /// once per command.
+    topology_deadline: Option<Instant>,
+}
+
 #[derive(Debug)]
-pub(crate) struct Paused {
+struct PausedCommand {
     args: Vec<Bytes>,
     /// The latest end of the pause.
-    pub(crate) until: Instant,
+    until: Instant,
     /// The ticket of the query whether the command's script writes, and the script call.
-    question: Option<(u64, Write)>,
+    query: Option<(u64, Write)>,
 }
 
 /// First ticket of the range reserved for these queries.
-const QUESTIONS: u64 = 1 << 63;
+const FIRST_QUERY_TICKET: u64 = 1 << 63;
 
 /// Returns whether a ticket belongs to a query about a paused script.
-pub(crate) fn is_question(ticket: u64) -> bool {
-    ticket >= QUESTIONS
+pub(crate) fn is_script_query(ticket: u64) -> bool {
+    ticket >= FIRST_QUERY_TICKET
+}
+
+impl PauseState {
+    /// Returns the latest time at which the paused command resumes, or `None` if there is none.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.paused.as_ref().map(|paused| paused.until)
+    }
+
+    /// Returns the deadline for learning the topology, or `None` if it has passed.
+    fn topology_deadline(&mut self, host: &dyn Host) -> Option<Instant> {
+        let timeout = host.request_timeout();
+        let deadline = *self.topology_deadline.get_or_insert_with(|| host.now() + timeout);
+        (host.now() < deadline).then_some(deadline)
+    }
+
+    /// Removes and returns the paused command if `answer` shows that its script is read-only.
+    fn take_if_read_only(&mut self, ticket: u64, answer: &Answer) -> Option<PausedCommand> {
+        let Answer::Reply(reply) = answer else { return None };
+        self.paused.take_if(|paused| {
+            let query = paused.query.as_ref().filter(|(query_ticket, _)| *query_ticket == ticket);
+            query.is_some_and(|(_, call)| no_writes::is_answered_by(call, reply))
+        })
+    }
 }
 
 impl Connection {
     /// Returns whether a command is waiting for a pause to end.
     pub fn is_paused(&self) -> bool {
-        self.paused.is_some()
+        self.pause.deadline().is_some()
     }
 
-    /// Returns the command in paused form, or `None` if it need not wait.
-    pub(crate) fn pause_for(&mut self, args: &[Bytes], host: &dyn Host) -> Option<Paused> {
+    /// Returns the time until which a command must wait, or `None` if it need not.
+    pub(crate) fn pause_deadline(&mut self, args: &[Bytes], host: &dyn Host) -> Option<Instant> {
         let pause = host.pause();
         if pause.is_none() && host.knows_topology() {
             return None;
         }
         let entry = table::resolve(args).ok()?;
-        if !self.authenticated && !entry.is(Flag::NoAuth)
-            || self.refused_while_listening(entry).is_some()
+        if !self.client.is_authenticated() && !entry.is(Flag::NoAuth)
+            || self.subscriber.check_command(entry, self.client.protocol()).is_some()
         {
             return None;
         }
-        let exec_writes = || self.transaction.as_ref().is_some_and(|one| one.may_write);
-        let waits = |pause: &Pause| {
-            !pause.only_writes || may_write(entry, args) || entry.name == "exec" && exec_writes()
+        let applies = |pause: &Pause| {
+            !pause.only_writes
+                || may_write(entry, args)
+                || entry.name == "exec" && self.multi.may_write()
         };
-        let until = pause.filter(waits).map(|pause| pause.until);
-        let until = until.or_else(|| self.topology_deadline(entry, host))?;
-        Some(Paused { args: args.to_vec(), until, question: None })
+        match pause.filter(applies) {
+            Some(pause) => Some(pause.until),
+            None if self.lacks_topology(entry, host) => self.pause.topology_deadline(host),
+            None => None,
+        }
     }
 
     /// Pauses a command. If it calls a script by name, queries whether that script writes.
-    pub(crate) fn pause(
+    pub(crate) fn pause_command(
         &mut self,
-        mut paused: Paused,
+        args: &[Bytes],
+        until: Instant,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {
-        let is_named = |entry: &Entry| ["evalsha", "fcall"].contains(&entry.name);
+        let calls_by_name = |entry: &Entry| ["evalsha", "fcall"].contains(&entry.name);
         let only_writes = host.pause().is_some_and(|pause| pause.only_writes);
+        let mut query = None;
         if only_writes
             && host.knows_topology()
-            && self.transaction.is_none()
-            && table::resolve(&paused.args).is_ok_and(is_named)
-            && let Ok(Parsed::Write(call)) = parse_bounded(self.database, &paused.args, host)
+            && !self.multi.is_open()
+            && table::resolve(args).is_ok_and(calls_by_name)
+            && let Ok(Parsed::Write(call)) = parse_command(self.client.database(), args, host)
             && let Some(read) = no_writes::question(&call)
         {
-            let ticket = QUESTIONS + self.next_ticket;
+            let ticket = FIRST_QUERY_TICKET + self.queue.next_ticket();
             let slot = match read.slot() {
                 Some(slot) => slot,
                 None => call.slot().unwrap_or_else(|| call.home_slot()),
@@ -86,9 +127,9 @@ impl Connection {
                 false => Target::Group(FIRST_GROUP),
             };
             requests.push(Request { ticket, to, ask: Ask::Read(read) });
-            paused.question = Some((ticket, call));
+            query = Some((ticket, call));
         }
-        self.paused = Some(paused);
+        self.pause.paused = Some(PausedCommand { args: args.to_vec(), until, query });
     }
 
     /// Handles the answer to that query, and resumes the command if its script is read-only.
@@ -99,31 +140,47 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) {
-        let goes_on = |paused: &mut Paused| {
-            let asked = paused.question.as_ref().filter(|(asked, _)| *asked == ticket);
-            let said = |(_, call): &(u64, Write)| matches!(answer, Answer::Reply(reply) if no_writes::is_answered_by(call, reply));
-            asked.is_some_and(said)
-        };
-        if let Some(Paused { args, .. }) = self.paused.take_if(goes_on) {
+        if let Some(paused) = self.pause.take_if_read_only(ticket, answer) {
             self.set_clock(host.now());
-            self.take(&args, host, requests);
+            self.dispatch(&paused.args, host, requests);
         }
     }
 
     /// Executes the paused command if the pause has ended.
     pub(crate) fn resume(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
-        let Some(Paused { args, question, .. }) = self.paused.take() else { return };
-        self.paused = self.pause_for(&args, host).map(|paused| Paused { question, ..paused });
-        if !self.is_paused() {
-            self.set_clock(host.now());
-            self.take(&args, host, requests);
+        let Some(paused) = self.pause.paused.take() else { return };
+        match self.pause_deadline(&paused.args, host) {
+            Some(until) => self.pause.paused = Some(PausedCommand { until, ..paused }),
+            None => {
+                self.set_clock(host.now());
+                self.dispatch(&paused.args, host, requests);
+            }
         }
     }
-}
 
-/// Returns whether `CLIENT PAUSE WRITE` applies to a command.
-pub(crate) fn may_write(entry: &Entry, args: &[Bytes]) -> bool {
-    let only_reads =
-        || entry.name == "eval" && args.get(1).is_some_and(|text| no_writes::is_said_by(text));
-    entry.may_write() && !only_reads()
+    /// Returns the error for a command that timed out waiting for the topology, and discards any
+    /// open transaction.
+    pub(crate) fn topology_timeout(&mut self, entry: &Entry, host: &dyn Host) -> Option<Reply> {
+        self.lacks_topology(entry, host).then(|| {
+            if self.multi.is_open() {
+                self.discard_transaction();
+            }
+            error(Failure::Unavailable.line())
+        })
+    }
+
+    fn lacks_topology(&self, entry: &Entry, host: &dyn Host) -> bool {
+        let is_routed = || match entry.name {
+            "exec" => self.multi.is_open(),
+            _ if self.multi.is_open() => false,
+            "watch"
+            | "cluster|slots"
+            | "cluster|shards"
+            | "cluster|nodes"
+            | "cluster|countkeysinslot"
+            | "cluster|getkeysinslot" => true,
+            _ => !entry.is_local(),
+        };
+        !host.knows_topology() && is_routed()
+    }
 }

@@ -22,7 +22,7 @@ use crate::host::{
 use crate::routing_table::RoutingTable;
 use crate::subscriptions::{Heard, Subscriptions};
 use crate::tracking::{Tracking, TrackingNews};
-use crate::types::RETENTION_MILLIS;
+use crate::types::{Ask, Failure, RETENTION_MILLIS};
 
 mod blocking;
 mod client_reply;
@@ -38,10 +38,10 @@ mod users;
 
 /// A fake host with stopped clocks and, by default, no password.
 #[derive(Default)]
-struct Still {
+struct FakeHost {
     password: Option<&'static [u8]>,
     described: RefCell<Description>,
-    atlas: Arc<RoutingTable>,
+    routing_table: Arc<RoutingTable>,
     redirect: Redirect,
     cross_slot: CrossSlot,
     redis_mode: RedisMode,
@@ -58,7 +58,7 @@ struct Still {
     users: RefCell<Arc<Users>>,
 }
 
-impl Clock for Still {
+impl Clock for FakeHost {
     fn now(&self) -> Instant {
         self.now
     }
@@ -72,19 +72,19 @@ impl Clock for Still {
     }
 }
 
-impl Entropy for Still {
+impl Entropy for FakeHost {
     fn random(&self) -> u64 {
         4
     }
 }
 
-impl Topology for Still {
+impl Topology for FakeHost {
     fn node_id(&self) -> NodeId {
         NodeId(1)
     }
 
     fn routing_table(&self) -> Arc<RoutingTable> {
-        Arc::clone(&self.atlas)
+        Arc::clone(&self.routing_table)
     }
 
     fn knows_topology(&self) -> bool {
@@ -96,7 +96,7 @@ impl Topology for Still {
     }
 }
 
-impl ServerConfig for Still {
+impl ServerConfig for FakeHost {
     fn request_timeout(&self) -> Duration {
         Duration::from_secs(5)
     }
@@ -122,7 +122,7 @@ impl ServerConfig for Still {
     }
 }
 
-impl AccessControl for Still {
+impl AccessControl for FakeHost {
     fn authenticate(&self, user: &[u8], password: &[u8]) -> Option<bool> {
         self.password.map(|expected| user == b"default" && password == expected)
     }
@@ -140,7 +140,7 @@ impl AccessControl for Still {
     }
 }
 
-impl ClientRegistry for Still {
+impl ClientRegistry for FakeHost {
     fn update_client(&self, _id: u64, description: &Description) {
         *self.described.borrow_mut() = description.clone();
     }
@@ -162,7 +162,7 @@ impl ClientRegistry for Still {
     }
 }
 
-impl PubSub for Still {
+impl PubSub for FakeHost {
     fn with_subscriptions(&self, f: &mut dyn FnMut(&mut Subscriptions)) {
         f(&mut self.subscriptions.borrow_mut());
     }
@@ -180,7 +180,7 @@ impl PubSub for Still {
     }
 }
 
-impl Monitoring for Still {
+impl Monitoring for FakeHost {
     fn is_monitored(&self) -> bool {
         self.seen.is_some()
     }
@@ -191,7 +191,7 @@ impl Monitoring for Still {
     }
 }
 
-impl Telemetry for Still {
+impl Telemetry for FakeHost {
     fn info(&self, _mode: RedisMode, _sections: &[String]) -> String {
         "redis_version:7.0.15\r\n".to_owned()
     }
@@ -199,19 +199,28 @@ impl Telemetry for Still {
 
 struct Client {
     connection: Connection,
-    host: Still,
+    host: FakeHost,
     requests: Vec<Request>,
 }
 
 impl Client {
     fn new() -> Self {
-        Self::with(Still::default())
+        Self::with(FakeHost::default())
     }
 
-    fn with(host: Still) -> Self {
+    fn with(host: FakeHost) -> Self {
+        Self::with_limits(host, ConnectionLimits::default())
+    }
+
+    fn with_entry_bytes(entry_bytes: usize) -> Self {
+        let limits = ConnectionLimits { entry_bytes, ..ConnectionLimits::default() };
+        Self::with_limits(FakeHost::default(), limits)
+    }
+
+    fn with_limits(host: FakeHost, limits: ConnectionLimits) -> Self {
         let id = ClientId { incarnation: Incarnation(9), boot: 2, connection: 1 };
         let open = host.password.is_none();
-        let connection = Connection::new(1, id, open, ConnectionLimits::default());
+        let connection = Connection::new(1, id, open, limits);
         Self { connection, host, requests: Vec::new() }
     }
 
@@ -306,7 +315,7 @@ fn a_second_answer_changes_nothing() {
 fn a_transaction_is_one_write_with_what_it_watched() {
     let mut client = Client::new();
     client.send("WATCH k");
-    assert!(!client.send("MULTI"), "a WATCH is a read that later commands wait for");
+    assert!(!client.send("MULTI"), "later commands wait for a WATCH");
     assert_eq!(client.tickets(), [0]);
     client.answer(0, Reply::Array(vec![Reply::Integer(41)]));
     client.send("MULTI");
@@ -346,7 +355,7 @@ fn an_empty_transaction_needs_nobody() {
 
 #[test]
 fn nothing_but_auth_before_the_password() {
-    let mut client = Client::with(Still { password: Some(b"secret"), ..Still::default() });
+    let mut client = Client::with(FakeHost { password: Some(b"secret"), ..FakeHost::default() });
     client.send("GET k");
     client.send("AUTH wrong");
     client.send("AUTH secret");
@@ -398,8 +407,7 @@ fn wait_is_answered_after_everything_before_it() {
 
 #[test]
 fn a_write_that_is_too_large_names_the_limit() {
-    let mut client = Client::new();
-    client.connection.limits.entry_bytes = 100;
+    let mut client = Client::with_entry_bytes(100);
     client.send(&format!("SET k {}", "v".repeat(200)));
     assert!(client.requests.is_empty());
     assert!(client.output().contains("entry-bytes-max 100"));
@@ -420,12 +428,12 @@ fn window(client: &mut Client, bytes: usize) -> usize {
 #[test]
 fn a_client_that_asks_for_large_values_has_few_requests_under_way() {
     let mut client = Client::new();
-    assert_eq!(window(&mut client, 1 << 20), 64, "nothing is known of its replies yet");
+    assert_eq!(window(&mut client, 1 << 20), 64, "initial estimate");
     assert_eq!(window(&mut client, 1 << 20), 31);
     for _ in 0..10 {
         window(&mut client, 100);
     }
-    assert_eq!(window(&mut client, 100), 1024, "it is forgotten by and by");
+    assert_eq!(window(&mut client, 100), 1024, "the estimate decays");
 }
 
 #[test]
@@ -436,7 +444,7 @@ fn a_select_in_a_transaction_without_effect_has_none_either() {
         for command in ["MULTI", "SELECT 5", "GET k", "EXEC"] {
             client.send(command);
         }
-        assert!(!client.send("GET k"), "nobody knows of which database");
+        assert!(!client.send("GET k"), "the selected database is not known yet");
         client.answer(client.requests[0].ticket, reply);
         assert_eq!(client.connection.description().database, database);
         assert!(client.send("GET k"));

@@ -20,7 +20,7 @@ use crate::types::{FIRST_GROUP, NodeInfo};
 
 /// The cached slot map replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Map {
+pub(crate) enum SlotMapKind {
     Slots,
     Shards,
     Nodes,
@@ -68,7 +68,7 @@ impl Port {
 /// Returns a slot map reply encoded for `protocol`, from the cache if possible. `me` is the local
 /// node.
 pub(crate) fn encoded(
-    map: Map,
+    map: SlotMapKind,
     routing: &RoutingTable,
     (me, port): (NodeId, Port),
     protocol: Protocol,
@@ -79,20 +79,20 @@ pub(crate) fn encoded(
         bytes.freeze()
     };
     let kind = match map {
-        Map::Slots => 0,
-        Map::Shards => 2,
-        Map::Nodes => 4,
+        SlotMapKind::Slots => 0,
+        SlotMapKind::Shards => 2,
+        SlotMapKind::Nodes => 4,
     };
     let kind = if port == Port::Tls { kind + 6 } else { kind };
     let place = routing.encoded.0.get(kind + usize::from(protocol == Protocol::Resp3));
     place.map_or_else(fresh, |kept| kept.get_or_init(fresh).clone())
 }
 
-pub(crate) fn reply(map: Map, routing: &RoutingTable, (me, port): (NodeId, Port)) -> Reply {
+pub(crate) fn reply(map: SlotMapKind, routing: &RoutingTable, (me, port): (NodeId, Port)) -> Reply {
     match map {
-        Map::Slots => slots(routing, port),
-        Map::Shards => shards(routing, port),
-        Map::Nodes => Reply::Verbatim(nodes(routing, me, port).into()),
+        SlotMapKind::Slots => slots(routing, port),
+        SlotMapKind::Shards => shards(routing, port),
+        SlotMapKind::Nodes => Reply::Verbatim(nodes(routing, me, port).into()),
     }
 }
 

@@ -12,7 +12,9 @@ use kontiki_kv::command::users::{self, Denied, User};
 use kontiki_kv::command::{Parsed, Read};
 use kontiki_kv::{Reply, table};
 
-use crate::connection::{Connection, Item, error};
+use crate::connection::client::ClientState;
+use crate::connection::client::auth::AclContext;
+use crate::connection::error;
 use crate::host::Host;
 
 /// The arguments of the queued commands, packed, since rules apply to arguments and not to parsed
@@ -46,6 +48,29 @@ impl QueuedRequests {
 
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes.len() + (self.lengths.len() + self.counts.len()) * size_of::<usize>()
+    }
+
+    /// Checks the queued requests against the user's current rules. Fails if no command may
+    /// execute.
+    pub(crate) fn recheck(self, client: &ClientState, host: &dyn Host) -> Result<Verdict, Reply> {
+        let (Some(user), Some(first)) = (client.user(), &self.user) else {
+            return Ok(Verdict::default());
+        };
+        if !self.is_mixed && user == first {
+            return Ok(Verdict::default());
+        }
+        let mut denied = BTreeMap::new();
+        for (place, args) in self.into_requests().enumerate() {
+            let entry = table::resolve(&args)?;
+            let Err(why) = user.check(entry, &args) else { continue };
+            let refusal = client.deny(why, entry, &args, AclContext::Multi, host);
+            // The commands after a `SELECT` were parsed for its database.
+            if entry.name == "select" {
+                return Err(refusal);
+            }
+            denied.insert(place, why);
+        }
+        Ok(Verdict { user: Some(Arc::clone(user)), denied })
     }
 
     fn into_requests(self) -> impl Iterator<Item = Vec<Bytes>> {
@@ -94,35 +119,6 @@ impl Verdict {
             }
         }
         Ok(())
-    }
-}
-
-impl Connection {
-    /// Checks the queued requests against the user's current rules. Fails if no command may
-    /// execute.
-    pub(crate) fn recheck(
-        &self,
-        requests: QueuedRequests,
-        host: &dyn Host,
-    ) -> Result<Verdict, Reply> {
-        let (Some(user), Some(first)) = (self.user(), &requests.user) else {
-            return Ok(Verdict::default());
-        };
-        if !requests.is_mixed && user == first {
-            return Ok(Verdict::default());
-        }
-        let mut denied = BTreeMap::new();
-        for (place, args) in requests.into_requests().enumerate() {
-            let entry = table::resolve(&args)?;
-            let Err(why) = user.check(entry, &args) else { continue };
-            let refusal = self.deny(why, entry, &args, host);
-            // The commands after a `SELECT` were parsed for its database.
-            if entry.name == "select" {
-                return Err(refusal);
-            }
-            denied.insert(place, why);
-        }
-        Ok(Verdict { user: Some(Arc::clone(user)), denied })
     }
 }
 

@@ -3,9 +3,7 @@
 use bytes::BytesMut;
 use kontiki_kv::Reply;
 use kontiki_kv::command::format_f64;
-use kontiki_resp::Encoder;
-
-pub(crate) use kontiki_resp::Protocol;
+use kontiki_resp::{Encoder, Protocol};
 
 /// Appends `reply` to `out`.
 pub(crate) fn reply(reply: &Reply, protocol: Protocol, out: &mut BytesMut) {

@@ -24,41 +24,41 @@ use crate::types::{Answer, Failure};
 const SMALL_BYTES: usize = 4 << 10;
 
 /// Initial limit on logged reads in flight.
-const FIRST: usize = 16;
+const LIMIT_INITIAL: usize = 16;
 
 /// Maximum value of that limit.
-const MOST: usize = 1 << 16;
+const LIMIT_MAX: usize = 1 << 16;
 
 /// The adaptive limit on a connection's logged reads in flight.
 #[derive(Debug)]
 pub(crate) struct LoggedReads {
-    under_way: usize,
-    max: usize,
+    in_flight: usize,
+    limit: usize,
 }
 
 impl Default for LoggedReads {
     fn default() -> Self {
-        Self { under_way: 0, max: FIRST }
+        Self { in_flight: 0, limit: LIMIT_INITIAL }
     }
 }
 
 impl LoggedReads {
     /// Returns whether `command` is a read that should go through the log now.
-    pub(crate) fn takes(&self, command: &Parsed, traffic: &InFlight) -> bool {
+    pub(crate) fn should_log(&self, command: &Parsed, commands: &InFlight) -> bool {
         let Parsed::Read(read) = command else { return false };
-        self.under_way < self.max
+        self.in_flight < self.limit
             && read.cost() == Cost::Lookup
-            && traffic.may_follow(OrderScope::of(command))
+            && commands.may_follow(OrderScope::of(command))
     }
 
-    pub(crate) fn begins(&mut self) {
-        self.under_way += 1;
+    pub(crate) fn begin(&mut self) {
+        self.in_flight += 1;
     }
 
     /// Completes a logged read. Returns its answer, or `None` if it must be retried as an ordinary
     /// read.
-    pub(crate) fn ends(&mut self, answer: Answer) -> Option<Answer> {
-        self.under_way = self.under_way.saturating_sub(1);
+    pub(crate) fn end(&mut self, answer: Answer) -> Option<Answer> {
+        self.in_flight = self.in_flight.saturating_sub(1);
         Some(match answer {
             Answer::Reply(Reply::Array(mut replies)) if replies.len() == 1 => {
                 Answer::Reply(replies.pop()?)
@@ -71,7 +71,7 @@ impl LoggedReads {
                 | Failure::Overloaded
                 | Failure::TooLarge,
             ) => {
-                self.max = 0;
+                self.limit = 0;
                 return None;
             }
             // A read has no effect, whatever became of its entry.
@@ -81,9 +81,13 @@ impl LoggedReads {
     }
 
     /// Adapts the limit to the size of a read's reply.
-    pub(crate) fn learn(&mut self, answer: &Answer) {
+    pub(crate) fn adapt_limit(&mut self, answer: &Answer) {
         let Answer::Reply(reply) = answer else { return };
-        self.max = if bytes_of(reply) <= SMALL_BYTES { (2 * self.max).clamp(1, MOST) } else { 0 };
+        self.limit = if value_bytes(reply) <= SMALL_BYTES {
+            (2 * self.limit).clamp(1, LIMIT_MAX)
+        } else {
+            0
+        };
     }
 }
 
@@ -92,10 +96,10 @@ pub(crate) fn as_write(read: Read) -> Write {
     Write::Exec { watched: Vec::new(), commands: vec![Parsed::Read(read)] }
 }
 
-fn bytes_of(reply: &Reply) -> usize {
+fn value_bytes(reply: &Reply) -> usize {
     match reply {
         Reply::Bulk(bytes) => bytes.len(),
-        Reply::Array(replies) => replies.iter().map(bytes_of).sum(),
+        Reply::Array(replies) => replies.iter().map(value_bytes).sum(),
         _ => 0,
     }
 }

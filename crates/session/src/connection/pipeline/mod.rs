@@ -1,9 +1,9 @@
-//! Pipelining: the order, routing and flow control of a connection's commands.
+//! Pipelining: the order and flow control of a connection's commands, and their replies.
 
 pub(crate) mod encode;
 pub(crate) mod logged_reads;
 pub(crate) mod order;
+pub(crate) mod queue;
 pub(crate) mod reply_mode;
 pub(crate) mod reply_size;
-mod request_ids;
-pub(crate) mod topology;
+pub(crate) mod request_ids;

@@ -13,11 +13,13 @@
 //! which each references the previous one, and all completion records are stored under one slot.
 //! While a chain exists, single-slot writes join it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use kontiki_kv::command::Parsed;
 use kontiki_kv::command::functions::is_of_system;
 use kontiki_types::{Seq, Slot};
+
+use crate::types::Target;
 
 /// The ordering scope of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +54,7 @@ impl OrderScope {
 }
 
 #[derive(Debug, Default)]
-struct SlotTraffic {
+struct SlotCommands {
     writes: u32,
     reads: u32,
     last_write: Seq,
@@ -61,7 +63,7 @@ struct SlotTraffic {
 /// A connection's commands in flight.
 #[derive(Debug, Default)]
 pub(crate) struct InFlight {
-    slots: BTreeMap<Slot, SlotTraffic>,
+    slots: BTreeMap<Slot, SlotCommands>,
     writes: u32,
     reads: u32,
     /// Includes chained writes.
@@ -72,12 +74,22 @@ pub(crate) struct InFlight {
 }
 
 impl InFlight {
-    pub(crate) fn may_read(&self, reach: OrderScope) -> bool {
-        match reach {
+    pub(crate) fn may_read(&self, scope: OrderScope) -> bool {
+        match scope {
             OrderScope::One(slot) => {
                 self.wide_writes == 0 && self.slots.get(&slot).is_none_or(|slot| slot.writes == 0)
             }
             OrderScope::Wide | OrderScope::Chain => self.writes == 0,
+        }
+    }
+
+    /// Returns the ordering scope of a command that goes through the log. Only commands of a
+    /// single-group store are addressed to a group, and can be chained.
+    pub(crate) fn log_scope(&self, command: &Parsed, to: Target) -> OrderScope {
+        match (OrderScope::of(command), to) {
+            (OrderScope::Wide, Target::Group(_)) => OrderScope::Chain,
+            (_, Target::Group(_)) if self.is_chained() => OrderScope::Chain,
+            (scope, _) => scope,
         }
     }
 
@@ -88,16 +100,16 @@ impl InFlight {
 
     /// Returns whether a read is blocked only by unanswered writes, and so could follow them
     /// through the log.
-    pub(crate) fn may_follow(&self, reach: OrderScope) -> bool {
+    pub(crate) fn may_follow(&self, scope: OrderScope) -> bool {
         if self.is_chained() {
             return self.may_write(OrderScope::Chain);
         }
         let has_writes = |slot| self.slots.get(&slot).is_some_and(|slot| slot.writes > 0);
-        reach.slot().is_some_and(has_writes) && self.may_write(reach)
+        scope.slot().is_some_and(has_writes) && self.may_write(scope)
     }
 
-    pub(crate) fn may_write(&self, reach: OrderScope) -> bool {
-        match reach {
+    pub(crate) fn may_write(&self, scope: OrderScope) -> bool {
+        match scope {
             OrderScope::One(slot) => {
                 self.wide_writes == 0
                     && self.wide_reads == 0
@@ -112,9 +124,9 @@ impl InFlight {
         self.reads == 0 && self.writes == 0
     }
 
-    pub(crate) fn read_begins(&mut self, reach: OrderScope) {
+    pub(crate) fn begin_read(&mut self, scope: OrderScope) {
         self.reads += 1;
-        match reach {
+        match scope {
             OrderScope::One(slot) => self.slots.entry(slot).or_default().reads += 1,
             OrderScope::Wide | OrderScope::Chain => self.wide_reads += 1,
         }
@@ -122,9 +134,9 @@ impl InFlight {
 
     /// Records a write in flight. Returns its predecessor: the previous unanswered write on the
     /// slot or in the chain.
-    pub(crate) fn write_begins(&mut self, reach: OrderScope, seq: Seq) -> Option<Seq> {
+    pub(crate) fn begin_write(&mut self, scope: OrderScope, seq: Seq) -> Option<Seq> {
         self.writes += 1;
-        match reach {
+        match scope {
             OrderScope::One(slot) => {
                 let slot = self.slots.entry(slot).or_default();
                 let after = (slot.writes > 0).then_some(slot.last_write);
@@ -146,18 +158,18 @@ impl InFlight {
         }
     }
 
-    pub(crate) fn read_ends(&mut self, reach: OrderScope) {
+    pub(crate) fn end_read(&mut self, scope: OrderScope) {
         self.reads -= 1;
-        match reach {
-            OrderScope::One(slot) => self.leave(slot, |slot| slot.reads -= 1),
+        match scope {
+            OrderScope::One(slot) => self.update_slot(slot, |slot| slot.reads -= 1),
             OrderScope::Wide | OrderScope::Chain => self.wide_reads -= 1,
         }
     }
 
-    pub(crate) fn write_ends(&mut self, reach: OrderScope) {
+    pub(crate) fn end_write(&mut self, scope: OrderScope) {
         self.writes -= 1;
-        match reach {
-            OrderScope::One(slot) => self.leave(slot, |slot| slot.writes -= 1),
+        match scope {
+            OrderScope::One(slot) => self.update_slot(slot, |slot| slot.writes -= 1),
             OrderScope::Wide => self.wide_writes -= 1,
             OrderScope::Chain => {
                 self.wide_writes -= 1;
@@ -166,50 +178,12 @@ impl InFlight {
         }
     }
 
-    fn leave(&mut self, slot: Slot, change: impl FnOnce(&mut SlotTraffic)) {
-        if let Some(traffic) = self.slots.get_mut(&slot) {
-            change(traffic);
-            if traffic.writes == 0 && traffic.reads == 0 {
+    fn update_slot(&mut self, slot: Slot, change: impl FnOnce(&mut SlotCommands)) {
+        if let Some(commands) = self.slots.get_mut(&slot) {
+            change(commands);
+            if commands.writes == 0 && commands.reads == 0 {
                 self.slots.remove(&slot);
             }
-        }
-    }
-}
-
-/// A connection's write sequence numbers and low-water mark.
-#[derive(Debug)]
-pub(crate) struct Sequence {
-    next: Seq,
-    /// Whether each write from the low-water mark on has been answered.
-    window: VecDeque<bool>,
-}
-
-impl Default for Sequence {
-    fn default() -> Self {
-        Self { next: Seq(1), window: VecDeque::new() }
-    }
-}
-
-impl Sequence {
-    pub(crate) fn next(&mut self) -> Seq {
-        let seq = self.next;
-        self.next = seq.next();
-        self.window.push_back(false);
-        seq
-    }
-
-    /// Returns the low-water mark. Every write below it is answered, and will not be retried.
-    pub(crate) fn low(&self) -> Seq {
-        Seq(self.next.0 - self.window.len() as u64)
-    }
-
-    pub(crate) fn answered(&mut self, seq: Seq) {
-        let low = self.low().0;
-        if let Some(done) = seq.0.checked_sub(low).and_then(|i| self.window.get_mut(i as usize)) {
-            *done = true;
-        }
-        while self.window.front() == Some(&true) {
-            self.window.pop_front();
         }
     }
 }
@@ -224,65 +198,52 @@ mod tests {
 
     #[test]
     fn writes_on_a_slot_name_their_predecessor() {
-        let mut traffic = InFlight::default();
-        assert_eq!(traffic.write_begins(slot(1), Seq(1)), None);
-        assert_eq!(traffic.write_begins(slot(2), Seq(2)), None);
-        assert_eq!(traffic.write_begins(slot(1), Seq(3)), Some(Seq(1)));
-        traffic.write_ends(slot(1));
-        traffic.write_ends(slot(1));
-        assert_eq!(traffic.write_begins(slot(1), Seq(4)), None);
+        let mut in_flight = InFlight::default();
+        assert_eq!(in_flight.begin_write(slot(1), Seq(1)), None);
+        assert_eq!(in_flight.begin_write(slot(2), Seq(2)), None);
+        assert_eq!(in_flight.begin_write(slot(1), Seq(3)), Some(Seq(1)));
+        in_flight.end_write(slot(1));
+        in_flight.end_write(slot(1));
+        assert_eq!(in_flight.begin_write(slot(1), Seq(4)), None);
     }
 
     #[test]
     fn a_read_and_a_write_on_one_slot_wait_for_each_other() {
-        let mut traffic = InFlight::default();
-        traffic.write_begins(slot(1), Seq(1));
-        assert!(!traffic.may_read(slot(1)));
-        assert!(traffic.may_read(slot(2)));
-        traffic.read_begins(slot(2));
-        assert!(!traffic.may_write(slot(2)));
-        assert!(traffic.may_write(slot(1)));
+        let mut in_flight = InFlight::default();
+        in_flight.begin_write(slot(1), Seq(1));
+        assert!(!in_flight.may_read(slot(1)));
+        assert!(in_flight.may_read(slot(2)));
+        in_flight.begin_read(slot(2));
+        assert!(!in_flight.may_write(slot(2)));
+        assert!(in_flight.may_write(slot(1)));
     }
 
     #[test]
     fn wide_commands_wait_for_all() {
-        let mut traffic = InFlight::default();
-        traffic.write_begins(slot(1), Seq(1));
-        assert!(!traffic.may_read(OrderScope::Wide) && !traffic.may_write(OrderScope::Wide));
-        traffic.write_ends(slot(1));
-        traffic.write_begins(OrderScope::Wide, Seq(2));
-        assert!(!traffic.may_read(slot(9)) && !traffic.may_write(slot(9)));
-        traffic.write_ends(OrderScope::Wide);
-        assert!(traffic.is_idle());
+        let mut in_flight = InFlight::default();
+        in_flight.begin_write(slot(1), Seq(1));
+        assert!(!in_flight.may_read(OrderScope::Wide) && !in_flight.may_write(OrderScope::Wide));
+        in_flight.end_write(slot(1));
+        in_flight.begin_write(OrderScope::Wide, Seq(2));
+        assert!(!in_flight.may_read(slot(9)) && !in_flight.may_write(slot(9)));
+        in_flight.end_write(OrderScope::Wide);
+        assert!(in_flight.is_idle());
     }
 
     #[test]
     fn writes_on_any_slots_of_one_group_follow_each_other() {
-        let mut traffic = InFlight::default();
-        traffic.write_begins(slot(1), Seq(1));
-        assert!(!traffic.may_write(OrderScope::Chain), "the chain has one beginning");
-        traffic.write_ends(slot(1));
-        assert_eq!(traffic.write_begins(OrderScope::Chain, Seq(2)), None);
-        assert!(traffic.may_write(OrderScope::Chain) && !traffic.may_write(slot(1)));
-        assert!(traffic.may_follow(slot(1)) && !traffic.may_read(slot(1)));
-        assert_eq!(traffic.write_begins(OrderScope::Chain, Seq(3)), Some(Seq(2)));
-        traffic.write_ends(OrderScope::Chain);
-        traffic.write_ends(OrderScope::Chain);
-        assert!(traffic.is_idle() && !traffic.is_chained());
-        traffic.read_begins(slot(1));
-        assert!(!traffic.may_write(OrderScope::Chain));
-    }
-
-    #[test]
-    fn the_low_mark_passes_only_what_is_answered() {
-        let mut sequence = Sequence::default();
-        let (a, b, c) = (sequence.next(), sequence.next(), sequence.next());
-        assert_eq!(sequence.low(), a);
-        sequence.answered(b);
-        assert_eq!(sequence.low(), a);
-        sequence.answered(a);
-        assert_eq!(sequence.low(), c);
-        sequence.answered(c);
-        assert_eq!(sequence.low(), Seq(4));
+        let mut in_flight = InFlight::default();
+        in_flight.begin_write(slot(1), Seq(1));
+        assert!(!in_flight.may_write(OrderScope::Chain), "the chain has one beginning");
+        in_flight.end_write(slot(1));
+        assert_eq!(in_flight.begin_write(OrderScope::Chain, Seq(2)), None);
+        assert!(in_flight.may_write(OrderScope::Chain) && !in_flight.may_write(slot(1)));
+        assert!(in_flight.may_follow(slot(1)) && !in_flight.may_read(slot(1)));
+        assert_eq!(in_flight.begin_write(OrderScope::Chain, Seq(3)), Some(Seq(2)));
+        in_flight.end_write(OrderScope::Chain);
+        in_flight.end_write(OrderScope::Chain);
+        assert!(in_flight.is_idle() && !in_flight.is_chained());
+        in_flight.begin_read(slot(1));
+        assert!(!in_flight.may_write(OrderScope::Chain));
     }
 }

@@ -11,22 +11,22 @@ use super::encode;
 
 /// The argument of `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Switch {
+pub(crate) enum ReplySwitch {
     On,
     Off,
     Skip,
 }
 
-impl Switch {
-    pub(crate) fn named(word: &[u8]) -> Option<Self> {
+impl ReplySwitch {
+    pub(crate) fn from_name(word: &[u8]) -> Option<Self> {
         let words = [(&b"on"[..], Self::On), (b"off", Self::Off), (b"skip", Self::Skip)];
         words.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, one)| one)
     }
 
     /// Parses a `CLIENT REPLY` command. Returns `None` for any other command.
-    pub(crate) fn of(args: &[Bytes]) -> Option<Self> {
+    pub(crate) fn from_command(args: &[Bytes]) -> Option<Self> {
         match args {
-            [_, sub, word] if sub.eq_ignore_ascii_case(b"reply") => Self::named(word),
+            [_, sub, word] if sub.eq_ignore_ascii_case(b"reply") => Self::from_name(word),
             _ => None,
         }
     }
@@ -41,27 +41,27 @@ pub(crate) struct ReplyMode {
     skips_next: bool,
     /// The mode changes inside the unanswered `EXEC`, with their positions. No command is accepted
     /// meanwhile.
-    switches: Vec<(usize, Switch)>,
+    switches: Vec<(usize, ReplySwitch)>,
 }
 
 impl ReplyMode {
     /// Executes `CLIENT REPLY`. Returns whether the command itself gets a reply.
-    pub(crate) fn switch(&mut self, switch: Switch) -> bool {
+    pub(crate) fn switch(&mut self, switch: ReplySwitch) -> bool {
         match switch {
-            Switch::On => (self.is_off, self.skips) = (false, false),
-            Switch::Off => self.is_off = true,
-            Switch::Skip => self.skips_next |= !self.is_off,
+            ReplySwitch::On => (self.is_off, self.skips) = (false, false),
+            ReplySwitch::Off => self.is_off = true,
+            ReplySwitch::Skip => self.skips_next |= !self.is_off,
         }
-        switch == Switch::On
+        switch == ReplySwitch::On
     }
 
     /// Defers a `CLIENT REPLY` until its `EXEC` is answered.
-    pub(crate) fn switch_at(&mut self, place: usize, switch: Switch) {
+    pub(crate) fn defer_switch(&mut self, place: usize, switch: ReplySwitch) {
         self.switches.push((place, switch));
     }
 
     /// Returns whether an `EXEC` that contains `CLIENT REPLY` is unanswered.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn has_pending_switches(&self) -> bool {
         !self.switches.is_empty()
     }
 
@@ -71,16 +71,21 @@ impl ReplyMode {
     }
 
     /// Finishes the current command. Returns whether its reply is suppressed.
-    pub(crate) fn ends(&mut self) -> bool {
+    pub(crate) fn finish_command(&mut self) -> bool {
         let is_silent = self.is_silent();
-        if !self.is_open() {
+        if !self.has_pending_switches() {
             self.skips = std::mem::take(&mut self.skips_next);
         }
         is_silent
     }
 
     /// Writes the visible part of an `EXEC` reply, applying the deferred mode changes.
-    pub(crate) fn exec_ends(&mut self, reply: &Reply, protocol: Protocol, out: &mut BytesMut) {
+    pub(crate) fn write_exec_reply(
+        &mut self,
+        reply: &Reply,
+        protocol: Protocol,
+        out: &mut BytesMut,
+    ) {
         let mut switches = std::mem::take(&mut self.switches).into_iter().peekable();
         match reply {
             Reply::Array(replies) => {
@@ -99,7 +104,7 @@ impl ReplyMode {
             _ if self.is_silent() => {}
             reply => encode::reply(reply, protocol, out),
         }
-        self.ends();
+        self.finish_command();
     }
 
     fn is_silent(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use kontiki_kv::Reply;
 
-use crate::connection::{Connection, error};
+use crate::connection::error;
 
 /// Returns the approximate memory held by a reply, in bytes.
 pub fn reply_bytes(reply: &Reply) -> usize {
@@ -22,14 +22,4 @@ pub fn reply_too_large(bytes: usize, bytes_max: usize) -> Reply {
         "ERR the reply has {bytes} bytes, and output-bytes-max allows {bytes_max} for all replies that \
          wait; the command was carried out, ask for less at once"
     ))
-}
-
-impl Connection {
-    /// Returns a locally assembled reply, or an error if it is too large.
-    pub(crate) fn limited(&self, reply: Reply) -> Reply {
-        match reply_bytes(&reply) {
-            bytes if bytes > self.reply_bytes_max => reply_too_large(bytes, self.reply_bytes_max),
-            _ => reply,
-        }
-    }
 }

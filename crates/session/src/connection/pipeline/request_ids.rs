@@ -1,86 +1,105 @@
 //! Request ids: the sequence number, predecessor and deadline that make a write safe to retry.
 
-use bytes::Bytes;
-use kontiki_kv::command::{Parsed, Write};
-use kontiki_kv::{Proposal, Reply, WriteRequest};
-use kontiki_types::{LogTime, Seq, Slot};
+use std::collections::VecDeque;
 
-use super::order::OrderScope;
-use crate::connection::{Connection, error};
-use crate::host::Host;
+use bytes::Bytes;
+use kontiki_kv::command::Write;
+use kontiki_kv::{Proposal, Reply, WriteRequest};
+use kontiki_types::{ClientId, LogTime, Seq, Slot};
+
+use super::order::{InFlight, OrderScope};
+use crate::connection::error;
+use crate::host::Clock;
 use crate::types::{RETENTION_MILLIS, SessionWrite, Target};
 
-impl Connection {
-    /// Returns the ordering scope of a command that goes through the log. Only commands of a
-    /// single-group store are addressed to a group, and can be chained.
-    pub(crate) fn reach_in_log(&self, command: &Parsed, to: Target) -> OrderScope {
-        match (OrderScope::of(command), to) {
-            (OrderScope::Wide, Target::Group(_)) => OrderScope::Chain,
-            (_, Target::Group(_)) if self.traffic.is_chained() => OrderScope::Chain,
-            (reach, _) => reach,
-        }
+/// The allocator of a connection's request ids.
+#[derive(Debug)]
+pub(crate) struct RequestIds {
+    client: ClientId,
+    sequence: Sequence,
+    /// Maximum encoded size of a write.
+    entry_bytes_max: usize,
+}
+
+impl RequestIds {
+    pub(crate) fn new(client: ClientId, entry_bytes_max: usize) -> Self {
+        Self { client, sequence: Sequence::default(), entry_bytes_max }
     }
 
-    /// Assigns a write its sequence number, and links it to its predecessor on the slot.
-    pub(crate) fn number_in_order(
+    pub(crate) fn client(&self) -> ClientId {
+        self.client
+    }
+
+    /// Assigns a write its request id, and records it as in flight behind its predecessor in
+    /// `scope`.
+    pub(crate) fn assign_in_order(
         &mut self,
         write: &Write,
-        reach: OrderScope,
-        to: Target,
-        host: &dyn Host,
+        (scope, to): (OrderScope, Target),
+        in_flight: &mut InFlight,
+        clock: &dyn Clock,
     ) -> Result<SessionWrite, Reply> {
         let slot = match to {
             Target::Slot(slot) => slot,
             // Chained writes share one slot, under which each finds its predecessor's completion
             // record.
-            _ if reach == OrderScope::Chain => Slot::default(),
-            _ => reach.slot().or_else(|| write.slot()).unwrap_or_default(),
+            _ if scope == OrderScope::Chain => Slot::default(),
+            _ => scope.slot().or_else(|| write.slot()).unwrap_or_default(),
         };
-        self.number(write, slot, Some(reach), host)
+        let command = self.encode(write)?;
+        let seq = self.sequence.next();
+        let after = in_flight.begin_write(scope, seq);
+        Ok(self.session_write(command, (seq, after), retry_deadline(clock), slot))
     }
 
-    /// Assigns a write its sequence number. If `reach` is given, also records it as in flight in
-    /// that scope.
-    pub(crate) fn number(
+    /// Assigns a request id to a write that has no predecessor.
+    pub(crate) fn assign(
         &mut self,
         write: &Write,
         slot: Slot,
-        reach: Option<OrderScope>,
-        host: &dyn Host,
+        clock: &dyn Clock,
     ) -> Result<SessionWrite, Reply> {
-        let command = self.encoded(write)?;
+        let command = self.encode(write)?;
         let seq = self.sequence.next();
-        let after = reach.and_then(|reach| self.traffic.write_begins(reach, seq));
-        let deadline = LogTime(host.log_time().0.saturating_add(RETENTION_MILLIS));
-        Ok(self.session_write(command, (seq, after), deadline, slot))
+        Ok(self.session_write(command, (seq, None), retry_deadline(clock), slot))
     }
 
-    /// Builds a write with a previously allocated sequence number.
-    pub(crate) fn numbered(
+    /// Reserves a sequence number for [`Self::assign_reserved`].
+    pub(crate) fn next_seq(&mut self) -> Seq {
+        self.sequence.next()
+    }
+
+    /// Builds a write with a reserved sequence number.
+    pub(crate) fn assign_reserved(
         &self,
         write: &Write,
         seq: Seq,
         deadline: LogTime,
         slot: Slot,
     ) -> Result<SessionWrite, Reply> {
-        Ok(self.session_write(self.encoded(write)?, (seq, None), deadline, slot))
+        Ok(self.session_write(self.encode(write)?, (seq, None), deadline, slot))
+    }
+
+    /// Marks a write as answered, so that the low-water mark can pass it.
+    pub(crate) fn complete(&mut self, seq: Seq) {
+        self.sequence.complete(seq);
     }
 
     /// Encodes a write for the log. Fails if it exceeds `entry-bytes-max`.
-    pub(crate) fn encoded(&self, write: &Write) -> Result<Bytes, Reply> {
+    fn encode(&self, write: &Write) -> Result<Bytes, Reply> {
         let mut command = Vec::with_capacity(64);
         write.encode(&mut command);
-        if command.len() > self.limits.entry_bytes {
+        if command.len() > self.entry_bytes_max {
             return Err(error(&format!(
                 "ERR the command needs {} bytes in the log, more than entry-bytes-max {}",
                 command.len(),
-                self.limits.entry_bytes
+                self.entry_bytes_max
             )));
         }
         Ok(command.into())
     }
 
-    pub(crate) fn session_write(
+    fn session_write(
         &self,
         command: Bytes,
         (seq, after): (Seq, Option<Seq>),
@@ -91,5 +110,66 @@ impl Connection {
         let request = WriteRequest { client, seq, low, deadline, after, slot, command };
         let proposal = Proposal::write(LogTime(0), request).to_bytes();
         SessionWrite { client, seq, proposal }
+    }
+}
+
+/// Returns the log time until which a new write may be retried.
+pub(crate) fn retry_deadline(clock: &dyn Clock) -> LogTime {
+    LogTime(clock.log_time().0.saturating_add(RETENTION_MILLIS))
+}
+
+/// A connection's write sequence numbers and low-water mark.
+#[derive(Debug)]
+struct Sequence {
+    next: Seq,
+    /// Whether each write from the low-water mark on has been answered.
+    window: VecDeque<bool>,
+}
+
+impl Default for Sequence {
+    fn default() -> Self {
+        Self { next: Seq(1), window: VecDeque::new() }
+    }
+}
+
+impl Sequence {
+    fn next(&mut self) -> Seq {
+        let seq = self.next;
+        self.next = seq.next();
+        self.window.push_back(false);
+        seq
+    }
+
+    /// Returns the low-water mark. Every write below it is answered, and will not be retried.
+    fn low(&self) -> Seq {
+        Seq(self.next.0 - self.window.len() as u64)
+    }
+
+    fn complete(&mut self, seq: Seq) {
+        let low = self.low().0;
+        if let Some(done) = seq.0.checked_sub(low).and_then(|i| self.window.get_mut(i as usize)) {
+            *done = true;
+        }
+        while self.window.front() == Some(&true) {
+            self.window.pop_front();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_low_mark_passes_only_what_is_answered() {
+        let mut sequence = Sequence::default();
+        let (a, b, c) = (sequence.next(), sequence.next(), sequence.next());
+        assert_eq!(sequence.low(), a);
+        sequence.complete(b);
+        assert_eq!(sequence.low(), a);
+        sequence.complete(a);
+        assert_eq!(sequence.low(), c);
+        sequence.complete(c);
+        assert_eq!(sequence.low(), Seq(4));
     }
 }

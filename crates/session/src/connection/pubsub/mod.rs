@@ -1,4 +1,5 @@
 //! Server pushes: pub/sub and client-side caching.
 
+pub(crate) mod deferred;
 pub(crate) mod subscriber;
 pub(crate) mod tracking;

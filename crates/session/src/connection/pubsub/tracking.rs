@@ -12,21 +12,22 @@ use kontiki_kv::command::scripts::{Eval, Source};
 use kontiki_kv::table::{self, Flag};
 use kontiki_types::split_key;
 
-use crate::connection::redis::local::{integer, lower, text};
-use crate::connection::{Connection, Item, error};
-use crate::host::Host;
+use crate::connection::args::{parse_integer, to_lowercase, to_text};
+use crate::connection::client::ClientState;
+use crate::connection::{QueueItem, error};
+use crate::host::{Host, PubSub};
 use crate::tracking::{Tracking, TrackingOptions};
 
 /// A connection's client-side caching state.
 #[derive(Debug, Default)]
-pub(crate) struct Caching {
+pub(crate) struct ClientTracking {
     /// The tracking options, or `None` if tracking is off.
     options: Option<TrackingOptions>,
     choice: Choice,
     /// Whether `CLIENT CACHING` applies to the next command.
     is_exception: bool,
     /// The keys that the current command reads and the client may cache.
-    pub(crate) keys: Vec<Bytes>,
+    keys: Vec<Bytes>,
 }
 
 /// The reads that a tracking client caches.
@@ -40,58 +41,35 @@ enum Choice {
     Others,
 }
 
-impl Connection {
-    pub(crate) fn client_tracking(
+impl ClientTracking {
+    /// Executes `CLIENT TRACKING`.
+    pub(crate) fn configure(
         &mut self,
         switch: &[u8],
         options: &[Bytes],
+        client: &mut ClientState,
         host: &dyn Host,
     ) -> Reply {
-        let change = self.read_tracking(options, host).and_then(|asked| match &*lower(switch) {
-            "on" => self.begin_tracking(asked, host),
-            "off" => {
-                self.end_tracking(host);
-                Ok(())
-            }
-            _ => Err("ERR syntax error".to_owned()),
-        });
+        let change =
+            TrackingArgs::parse(options, host).and_then(|asked| match &*to_lowercase(switch) {
+                "on" => self.enable(asked, client, host),
+                "off" => {
+                    self.disable(client, host);
+                    Ok(())
+                }
+                _ => Err("ERR syntax error".to_owned()),
+            });
         change.map_or_else(|line| error(&line), |()| Reply::Ok)
     }
 
-    fn read_tracking(&self, options: &[Bytes], host: &dyn Host) -> Result<TrackingArgs, String> {
-        let mut asked = TrackingArgs::default();
-        let mut rest = options.iter();
-        while let Some(option) = rest.next() {
-            match &*lower(option) {
-                "bcast" => asked.is_broadcast = true,
-                "optin" => asked.named = true,
-                "optout" => asked.others = true,
-                "noloop" => asked.skips_own = true,
-                "prefix" if !rest.as_slice().is_empty() => {
-                    asked.prefixes.extend(rest.next().map(|one| Bytes::copy_from_slice(one)));
-                }
-                "redirect" if !rest.as_slice().is_empty() => {
-                    if asked.redirect != 0 {
-                        return Err(
-                            "ERR A client can only redirect to a single other client".into()
-                        );
-                    }
-                    let id = rest.next().and_then(|id| integer(id));
-                    let id = id.ok_or("ERR value is not an integer or out of range")?;
-                    asked.redirect = id.cast_unsigned();
-                    if id <= 0 || host.client_list(&[asked.redirect], None).is_empty() {
-                        return Err("ERR The client ID you want redirect to does not exist".into());
-                    }
-                }
-                _ => return Err("ERR syntax error".to_owned()),
-            }
-        }
-        Ok(asked)
-    }
-
-    fn begin_tracking(&mut self, asked: TrackingArgs, host: &dyn Host) -> Result<(), String> {
+    fn enable(
+        &mut self,
+        asked: TrackingArgs,
+        client: &mut ClientState,
+        host: &dyn Host,
+    ) -> Result<(), String> {
         let TrackingArgs { is_broadcast, named, others, .. } = asked;
-        let before = self.caching.options.as_ref();
+        let before = self.options.as_ref();
         let wrong = if !is_broadcast && !asked.prefixes.is_empty() {
             "PREFIX option requires BCAST mode to be enabled"
         } else if before.is_some_and(|before| before.prefixes.is_some() != is_broadcast) {
@@ -101,9 +79,7 @@ impl Connection {
             "OPTIN and OPTOUT are not compatible with BCAST"
         } else if named && others {
             "You can't specify both OPTIN mode and OPTOUT mode"
-        } else if named && self.caching.choice == Choice::Others
-            || others && self.caching.choice == Choice::Named
-        {
+        } else if named && self.choice == Choice::Others || others && self.choice == Choice::Named {
             "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then \
              re-enabling it with a different mode."
         } else {
@@ -117,13 +93,13 @@ impl Connection {
         let options =
             TrackingOptions { redirect: asked.redirect, prefixes, skips_own: asked.skips_own };
         host.with_tracking(&mut |all| {
-            all.begin(self.id, options.clone());
+            all.begin(client.id(), options.clone());
             Vec::new()
         });
-        self.description.tracking = Some((options.redirect, is_broadcast));
-        host.update_client(self.id, &self.description);
-        self.caching.options = Some(options);
-        self.caching.choice = match (named, others) {
+        client.description_mut().tracking = Some((options.redirect, is_broadcast));
+        client.publish_description(host);
+        self.options = Some(options);
+        self.choice = match (named, others) {
             (true, _) => Choice::Named,
             (_, true) => Choice::Others,
             _ => Choice::All,
@@ -131,27 +107,28 @@ impl Connection {
         Ok(())
     }
 
-    pub(crate) fn end_tracking(&mut self, host: &dyn Host) {
-        if self.caching.options.is_some() {
-            self.caching = Caching::default();
-            self.description.tracking = None;
-            host.update_client(self.id, &self.description);
+    pub(crate) fn disable(&mut self, client: &mut ClientState, host: &dyn Host) {
+        if self.options.is_some() {
+            *self = Self::default();
+            client.description_mut().tracking = None;
+            client.publish_description(host);
             host.with_tracking(&mut |all| {
-                all.end(self.id);
+                all.end(client.id());
                 Vec::new()
             });
         }
     }
 
-    pub(crate) fn client_caching(&mut self, answer: &[u8]) -> Reply {
-        let Caching { options, choice, is_exception, .. } = &mut self.caching;
+    /// Executes `CLIENT CACHING`.
+    pub(crate) fn set_caching(&mut self, answer: &[u8]) -> Reply {
+        let Self { options, choice, is_exception, .. } = self;
         if options.is_none() {
             return error(
                 "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
                  OPTIN or OPTOUT mode enabled",
             );
         }
-        match &*lower(answer) {
+        match &*to_lowercase(answer) {
             "yes" if *choice == Choice::Named => *is_exception = true,
             "no" if *choice == Choice::Others => *is_exception = true,
             "yes" => {
@@ -170,17 +147,17 @@ impl Connection {
     }
 
     /// Executes `CLIENT GETREDIR`.
-    pub(crate) fn tracking_redirect(&self) -> Reply {
-        let options = self.caching.options.as_ref();
+    pub(crate) fn redirect_reply(&self) -> Reply {
+        let options = self.options.as_ref();
         Reply::Integer(options.map_or(-1, |options| options.redirect.cast_signed()))
     }
 
     /// Executes `CLIENT TRACKINGINFO`.
-    pub(crate) fn tracking_info(&self, host: &dyn Host) -> Reply {
-        let Caching { options, choice, is_exception, .. } = &self.caching;
+    pub(crate) fn info(&self, connection: u64, host: &dyn PubSub) -> Reply {
+        let Self { options, choice, is_exception, .. } = self;
         let mut is_broken = false;
         host.with_tracking(&mut |all| {
-            is_broken = all.is_broken(self.id);
+            is_broken = all.is_broken(connection);
             Vec::new()
         });
         let prefixes = options.as_ref().and_then(|options| options.prefixes.clone());
@@ -200,15 +177,14 @@ impl Connection {
         let prefixes = prefixes.into_iter().flatten().map(Reply::Bulk).collect();
         Reply::Map(vec![
             (bulk("flags"), Reply::Set(flags)),
-            (bulk("redirect"), self.tracking_redirect()),
+            (bulk("redirect"), self.redirect_reply()),
             (bulk("prefixes"), Reply::Array(prefixes)),
         ])
     }
 
     /// Collects the keys that `commands` read, if the client may cache them.
-    pub(crate) fn collect_tracked_keys<'a>(&mut self, commands: impl Iterator<Item = &'a Parsed>) {
-        let Caching { options: Some(options), choice, is_exception, keys } = &mut self.caching
-        else {
+    pub(crate) fn collect_keys<'a>(&mut self, commands: impl Iterator<Item = &'a Parsed>) {
+        let Self { options: Some(options), choice, is_exception, keys } = self else {
             return;
         };
         let keeps = match choice {
@@ -228,28 +204,33 @@ impl Connection {
     }
 
     /// Adds the current command's keys to the tracking table, before they are read.
-    pub(crate) fn track_reads(&self, host: &dyn Host) {
-        let keys = self.caching.keys.iter().filter(|key| host.observes_key(key));
+    pub(crate) fn track_keys(&self, connection: u64, ticket: u64, host: &dyn PubSub) {
+        let keys = self.keys.iter().filter(|key| host.observes_key(key));
         let keys: Vec<&Bytes> = keys.collect();
         if !keys.is_empty() {
-            let note = |key: &&Bytes, all: &mut Tracking| all.note(self.id, key, self.next_ticket);
+            let note = |key: &&Bytes, all: &mut Tracking| all.note(connection, key, ticket);
             host.with_tracking(&mut |all| keys.iter().flat_map(|key| note(key, all)).collect());
         }
     }
 
-    /// Clears the effect of `CLIENT CACHING` after a command.
-    pub(crate) fn end_exception(&mut self, args: &[Bytes]) {
-        if self.transaction.is_none() && !args[0].eq_ignore_ascii_case(b"client") {
-            self.caching.is_exception = false;
-        }
+    /// Takes the current command's keys, for its queue item.
+    pub(crate) fn take_keys(&mut self) -> Vec<Bytes> {
+        std::mem::take(&mut self.keys)
     }
 
-    /// Sends invalidations, after a read's reply, for the keys that have changed since the read was
-    /// issued.
-    pub(crate) fn invalidate_if_stale(&self, item: &Item, host: &dyn Host) {
-        if !item.read.is_empty() {
-            host.with_tracking(&mut |all| all.gone(self.id, &item.read, item.ticket));
+    /// Clears the effect of `CLIENT CACHING` after a command outside a transaction.
+    pub(crate) fn finish_command(&mut self, name: &[u8]) {
+        if !name.eq_ignore_ascii_case(b"client") {
+            self.is_exception = false;
         }
+    }
+}
+
+/// Sends invalidations, after a read's reply, for the keys that have changed since the read was
+/// issued.
+pub(crate) fn invalidate_if_stale(item: &QueueItem, connection: u64, host: &dyn PubSub) {
+    if !item.tracked_keys.is_empty() {
+        host.with_tracking(&mut |all| all.gone(connection, &item.tracked_keys, item.ticket));
     }
 }
 
@@ -278,6 +259,39 @@ struct TrackingArgs {
     prefixes: Vec<Bytes>,
 }
 
+impl TrackingArgs {
+    fn parse(options: &[Bytes], host: &dyn Host) -> Result<Self, String> {
+        let mut asked = Self::default();
+        let mut rest = options.iter();
+        while let Some(option) = rest.next() {
+            match &*to_lowercase(option) {
+                "bcast" => asked.is_broadcast = true,
+                "optin" => asked.named = true,
+                "optout" => asked.others = true,
+                "noloop" => asked.skips_own = true,
+                "prefix" if !rest.as_slice().is_empty() => {
+                    asked.prefixes.extend(rest.next().map(|one| Bytes::copy_from_slice(one)));
+                }
+                "redirect" if !rest.as_slice().is_empty() => {
+                    if asked.redirect != 0 {
+                        return Err(
+                            "ERR A client can only redirect to a single other client".into()
+                        );
+                    }
+                    let id = rest.next().and_then(|id| parse_integer(id));
+                    let id = id.ok_or("ERR value is not an integer or out of range")?;
+                    asked.redirect = id.cast_unsigned();
+                    if id <= 0 || host.client_list(&[asked.redirect], None).is_empty() {
+                        return Err("ERR The client ID you want redirect to does not exist".into());
+                    }
+                }
+                _ => return Err("ERR syntax error".to_owned()),
+            }
+        }
+        Ok(asked)
+    }
+}
+
 /// Adds `new` to the known prefixes. Fails if any two overlap.
 fn joined(mut known: BTreeSet<Bytes>, new: Vec<Bytes>) -> Result<BTreeSet<Bytes>, String> {
     let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
@@ -285,8 +299,8 @@ fn joined(mut known: BTreeSet<Bytes>, new: Vec<Bytes>) -> Result<BTreeSet<Bytes>
         format!(
             "ERR Prefix '{}' overlaps with {what} prefix '{}'. Prefixes for a single client must not \
              overlap.",
-            text(one),
-            text(other)
+            to_text(one),
+            to_text(other)
         )
     };
     for (place, one) in new.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! `ACL` commands and authentication.
+//! `ACL` commands, and the requests for the stored users.
 //!
 //! Users are stored in a system key, and each node caches them (`AccessControl::users`). A command that
 //! needs the current users, such as `AUTH`, reads them first, and the answer to a change includes
@@ -11,13 +11,14 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::users::{self, Denied, User, Users};
 use kontiki_kv::command::{Parsed, wrong_arity};
-use kontiki_kv::table::{self, Category, Entry};
+use kontiki_kv::table::{self, Category};
 use kontiki_types::Seq;
 
-use super::local::{integer, lower, text};
+use crate::connection::args::{parse_integer, to_lowercase, to_text};
+use crate::connection::client::auth::requires_password;
 use crate::connection::pipeline::order::OrderScope;
-use crate::connection::{CommandState, Connection, HeldCommand, Step, error, reply_of};
-use crate::host::{Host, Refused};
+use crate::connection::{CommandState, Connection, HeldCommand, Step, error, into_reply};
+use crate::host::Host;
 use crate::types::{Answer, Ask, FIRST_GROUP, Target};
 
 /// A command that must read or modify the stored users first.
@@ -35,14 +36,6 @@ pub(crate) struct AwaitingUsers {
     cached: u64,
 }
 
-/// The authenticated user, if it is not `default`.
-#[derive(Debug)]
-pub(crate) struct Login {
-    user: Arc<User>,
-    /// `AccessControl::users_version` before the user was last looked up; `None` until the first command.
-    version: Option<u64>,
-}
-
 impl Connection {
     /// Submits a read or a modification of the stored users.
     pub(crate) fn submit_users(
@@ -56,16 +49,16 @@ impl Connection {
             true => Target::Slot(ask.slot().unwrap_or_default()),
             false => Target::Group(FIRST_GROUP),
         };
-        let reach = self.reach_in_log(&ask, to);
+        let scope = self.in_flight.log_scope(&ask, to);
         let waiting = AwaitingUsers { args, cached: host.users_version() };
         Ok(match ask {
             Parsed::Read(read) => {
-                self.traffic.read_begins(reach);
-                (CommandState::Users(waiting, reach, None), to, Ask::Read(read))
+                self.in_flight.begin_read(scope);
+                (CommandState::Users(waiting, scope, None), to, Ask::Read(read))
             }
             Parsed::Write(write) => {
-                let write = self.number_in_order(&write, reach, to, host)?;
-                (CommandState::Users(waiting, reach, Some(write.seq)), to, Ask::Write(write))
+                let write = self.sequence_write(&write, scope, to, host)?;
+                (CommandState::Users(waiting, scope, Some(write.seq)), to, Ask::Write(write))
             }
         })
     }
@@ -74,20 +67,14 @@ impl Connection {
     pub(crate) fn on_users_answer(
         &mut self,
         AwaitingUsers { args, cached }: &AwaitingUsers,
-        (reach, changes): (OrderScope, Option<Seq>),
+        (scope, changes): (OrderScope, Option<Seq>),
         answer: Answer,
         host: &dyn Host,
     ) -> Reply {
-        match changes {
-            None => self.traffic.read_ends(reach),
-            Some(seq) => {
-                self.traffic.write_ends(reach);
-                self.sequence.answered(seq);
-            }
-        }
+        self.end_request(scope, changes);
         // A change is announced to the other nodes even if this one has already read it.
         let known = if changes.is_some() { Arc::default() } else { host.users() };
-        let (reply, users) = match users::answered_if_changed(reply_of(answer), &known) {
+        let (reply, users) = match users::answered_if_changed(into_reply(answer), &known) {
             Ok(both) => both,
             Err(refusal) => {
                 if refusal == error(users::UNREADABLE) {
@@ -106,127 +93,32 @@ impl Connection {
         if changes.is_some() {
             return reply;
         }
-        match lower(&args[0]).as_str() {
+        match to_lowercase(&args[0]).as_str() {
             "auth" => self.auth(args, host),
             "hello" => self.hello(args, host),
             _ => self.acl(args, host),
         }
     }
 
-    /// Authenticates as `name`. Returns whether the password is valid.
-    pub(crate) fn log_in(&mut self, name: &Bytes, password: &[u8], host: &dyn Host) -> bool {
-        if let Some(user) = host.users().get(name).filter(|user| user.accepts(password)) {
-            self.set_user(Some(Arc::clone(user)), host);
-            return true;
-        }
-        self.was_refused(("auth", Bytes::from_static(b"AUTH"), name.clone()), host);
-        false
-    }
-
-    /// Sets the connection's user. `None` means `default`.
-    pub(crate) fn set_user(&mut self, user: Option<Arc<User>>, host: &dyn Host) {
-        let name = user.as_ref().map(|user| text(&user.name)).unwrap_or_default();
-        let is_other = name != self.description.user;
-        self.login = user.map(|user| Login { user, version: None });
-        if is_other {
-            self.description.user = name;
-            host.update_client(self.id, &self.description);
-        }
-    }
-
-    fn name(&self) -> &[u8] {
-        self.login.as_ref().map_or(users::DEFAULT, |login| &login.user.name)
-    }
-
-    /// Checks a request against the user's ACL rules. Returns the error if it is denied.
-    pub(crate) fn check_acl(
-        &mut self,
-        entry: &Entry,
-        args: &[Bytes],
-        host: &dyn Host,
-    ) -> Option<Reply> {
-        let login = self.login.as_mut()?;
-        let version = Some(host.users_version());
-        if login.version != version {
-            login.version = version;
-            match host.users().get(&login.user.name) {
-                Some(user) => login.user = Arc::clone(user),
-                None => {
-                    self.closing = true;
-                    return Some(error("NOAUTH the user was deleted"));
-                }
-            }
-        }
-        let denied = login.user.check(entry, args).err()?;
-        Some(self.deny(denied, entry, args, host))
-    }
-
-    /// Returns the logged-in user with its rules as of the last command; `None` for `default`.
-    pub(crate) fn user(&self) -> Option<&Arc<User>> {
-        self.login.as_ref().map(|login| &login.user)
-    }
-
-    /// Records a denied request in the ACL log, and returns its error.
-    pub(crate) fn deny(
-        &self,
-        denied: Denied,
-        entry: &Entry,
-        args: &[Bytes],
-        host: &dyn Host,
-    ) -> Reply {
-        let user = Bytes::copy_from_slice(self.name());
-        let object = |place: usize| args.get(place).cloned().unwrap_or_default();
-        let (reason, object, line) = match denied {
-            Denied::Command => {
-                let name = entry.name;
-                let line =
-                    format!("NOPERM this user has no permissions to run the '{name}' command");
-                ("command", Bytes::from_static(name.as_bytes()), line)
-            }
-            Denied::Option(option) => {
-                let line = format!(
-                    "ERR {option} option of SORT denied due to insufficient ACL permissions"
-                );
-                return error(&line);
-            }
-            Denied::Key(place) => ("key", object(place), no_access("keys")),
-            Denied::Channel(place) => ("channel", object(place), no_access("channels")),
-        };
-        self.was_refused((reason, object, user), host);
-        error(&line)
-    }
-
-    fn was_refused(&self, (reason, object, user): (&'static str, Bytes, Bytes), host: &dyn Host) {
-        let context = if self.transaction.is_some() { "multi" } else { "toplevel" };
-        host.log_denial(Refused { reason, context, object, user, connection: self.id });
-    }
-
-    /// Attaches the user's ACL rules to a command, so that its scripts are restricted by them.
-    pub(crate) fn as_user(&self, command: Parsed) -> Parsed {
-        match &self.login {
-            Some(login) => users::by(&login.user, command),
-            None => command,
-        }
-    }
-
     /// Executes an `ACL` subcommand.
-    pub(crate) fn acl(&mut self, args: &[Bytes], host: &dyn Host) -> Reply {
-        match (lower(&args[1]).as_str(), args.get(2)) {
+    pub(crate) fn acl(&self, args: &[Bytes], host: &dyn Host) -> Reply {
+        match (to_lowercase(&args[1]).as_str(), args.get(2)) {
             ("cat", None) => {
                 let name = |category: Category| bulk(category.word().trim_start_matches('@'));
                 Reply::Array(Category::ALL.into_iter().map(name).collect())
             }
             ("cat", Some(category)) => {
-                let name = lower(category);
+                let name = to_lowercase(category);
                 let is_known = |known: Category| known.word().trim_start_matches('@') == name;
                 if !Category::ALL.into_iter().any(is_known) {
-                    return error(&format!("ERR Unknown category '{}'", text(category)));
+                    return error(&format!("ERR Unknown category '{}'", to_text(category)));
                 }
                 let words = ["LIST", "FILTERBY", "ACLCAT", &name];
                 table::command(&words.map(|word| Bytes::copy_from_slice(word.as_bytes())))
             }
             ("getuser", Some(user)) if user == users::DEFAULT => {
-                let flags = ["on"].into_iter().chain(is_open(host).then_some("nopass"));
+                let flags =
+                    ["on"].into_iter().chain((!requires_password(host)).then_some("nopass"));
                 Reply::Map(vec![
                     (bulk("flags"), Reply::Set(flags.map(bulk).collect())),
                     (bulk("passwords"), Reply::Array(Vec::new())),
@@ -240,7 +132,7 @@ impl Connection {
                 host.users().get(user).map_or(Reply::Nil, |user| user.shown())
             }
             ("list", _) => {
-                let open = if is_open(host) { " nopass" } else { "" };
+                let open = if requires_password(host) { "" } else { " nopass" };
                 let own = Bytes::from(format!("user default on{open} ~* &* +@all"));
                 let line = |user: &Arc<User>| {
                     let words =
@@ -257,7 +149,7 @@ impl Connection {
             ("genpass", bits) => generated(bits, host),
             ("log", _) => host.acl_log(args),
             ("load" | "save", _) => Reply::Ok,
-            _ => Reply::Bulk(Bytes::copy_from_slice(self.name())),
+            _ => Reply::Bulk(Bytes::copy_from_slice(self.client.user_name())),
         }
     }
 }
@@ -280,17 +172,13 @@ pub(crate) fn asks_for_users(name: &str, args: &[Bytes]) -> Option<Step> {
 fn user_of_hello(args: &[Bytes]) -> Option<&Bytes> {
     let mut rest = args.get(2..)?;
     while let [option, tail @ ..] = rest {
-        rest = match (lower(option).as_str(), tail) {
+        rest = match (to_lowercase(option).as_str(), tail) {
             ("auth", [user, _, ..]) => return Some(user),
             ("setname", [_, tail @ ..]) => tail,
             _ => return None,
         };
     }
     None
-}
-
-fn no_access(what: &str) -> String {
-    format!("NOPERM this user has no permissions to access one of the {what} used as arguments")
 }
 
 /// Returns one line per user, sorted by name. `own` is the name and line of `default`.
@@ -306,16 +194,16 @@ fn dry_run(name: &Bytes, args: &[Bytes], host: &dyn Host) -> Reply {
     let users = host.users();
     let user = users.get(name);
     if user.is_none() && name != users::DEFAULT {
-        return error(&format!("ERR User '{}' not found", text(name)));
+        return error(&format!("ERR User '{}' not found", to_text(name)));
     }
     let entry = match table::resolve(args) {
         Ok(entry) => entry,
         Err(_) => match table::lookup(&args[0]) {
             Some(entry) if entry.subcommands.is_empty() => return wrong_arity(entry.name),
-            _ => return error(&format!("ERR Command '{}' not found", text(&args[0]))),
+            _ => return error(&format!("ERR Command '{}' not found", to_text(&args[0]))),
         },
     };
-    let object = |place: usize| args.get(place).map(|object| text(object)).unwrap_or_default();
+    let object = |place: usize| args.get(place).map(|object| to_text(object)).unwrap_or_default();
     let why = match user.map_or(Ok(()), |user| user.check(entry, args)) {
         Ok(()) => return Reply::Ok,
         Err(Denied::Command) => format!("run the '{}' command", entry.name),
@@ -329,7 +217,7 @@ fn dry_run(name: &Bytes, args: &[Bytes], host: &dyn Host) -> Reply {
 /// Generates a random password of `bits` bits, 256 by default.
 fn generated(bits: Option<&Bytes>, host: &dyn Host) -> Reply {
     const BITS_MAX: i64 = 4096;
-    let Some(bits) = bits.map_or(Some(256), |bits| integer(bits)) else {
+    let Some(bits) = bits.map_or(Some(256), |bits| parse_integer(bits)) else {
         return error("ERR value is not an integer or out of range");
     };
     if !(1..=BITS_MAX).contains(&bits) {
@@ -344,11 +232,6 @@ fn generated(bits: Option<&Bytes>, host: &dyn Host) -> Reply {
         Some(numbers) => bulk(&numbers[..digits]),
         None => error("ERR the system has no random numbers"),
     }
-}
-
-/// Returns whether `default` accepts any password.
-fn is_open(host: &dyn Host) -> bool {
-    host.authenticate(users::DEFAULT, b"").is_none()
 }
 
 fn bulk(text: &str) -> Reply {

@@ -5,8 +5,9 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::wrong_subcommand;
 use kontiki_types::Instant;
 
-use super::local::{integer, lower, text};
-use crate::connection::pipeline::reply_mode::Switch;
+use crate::connection::args::{parse_integer, to_lowercase, to_text};
+use crate::connection::client::{attribute, bad_name};
+use crate::connection::pipeline::reply_mode::ReplySwitch;
 use crate::connection::{Connection, Step, error};
 use crate::host::{Host, KillFilter, Pause};
 
@@ -23,52 +24,54 @@ const KINDS: [&str; 5] = ["normal", "master", "pubsub", "replica", "slave"];
 
 impl Connection {
     pub(crate) fn client_command(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
-        let sub = lower(&args[1]);
+        let sub = to_lowercase(&args[1]);
         let reply = match (sub.as_str(), &args[2..]) {
-            ("id", []) => Reply::Integer(self.id.cast_signed()),
-            ("getname", []) => match self.description.name.as_str() {
+            ("id", []) => Reply::Integer(self.client.id().cast_signed()),
+            ("getname", []) => match self.client.description().name.as_str() {
                 "" => Reply::Nil,
                 name => Reply::Bulk(name.to_owned().into()),
             },
             ("setname", [name]) => match attribute(name) {
                 Some(name) => {
-                    self.description.name = name;
-                    host.update_client(self.id, &self.description);
+                    self.client.description_mut().name = name;
+                    self.client.publish_description(host);
                     Reply::Ok
                 }
                 None => bad_name(),
             },
-            ("setinfo", [what, value]) => self.set_info(&lower(what), value, host),
+            ("setinfo", [what, value]) => self.set_info(&to_lowercase(what), value, host),
             ("info", []) => {
-                self.describe(args, host);
-                Reply::Verbatim(host.client_list(&[self.id], None).into())
+                self.publish_sizes(args, host);
+                Reply::Verbatim(host.client_list(&[self.client.id()], None).into())
             }
             ("list", rest) => {
-                self.describe(args, host);
+                self.publish_sizes(args, host);
                 client_list(rest, host)
             }
-            ("kill", rest) => self.client_kill(rest, host),
-            ("reply", [mode]) => match Switch::named(mode) {
-                Some(switch) if self.reply_state.switch(switch) => Reply::Ok,
+            ("kill", rest) => client_kill(self.client.id(), rest, host),
+            ("reply", [mode]) => match ReplySwitch::from_name(mode) {
+                Some(switch) if self.queue.reply_mode_mut().switch(switch) => Reply::Ok,
                 Some(_) => return Step::Silent,
                 None => error("ERR syntax error"),
             },
-            ("no-evict", [switch]) => match lower(switch).as_str() {
+            ("no-evict", [switch]) => match to_lowercase(switch).as_str() {
                 word @ ("on" | "off") => {
-                    self.description.is_kept = word == "on";
-                    host.update_client(self.id, &self.description);
+                    self.client.description_mut().is_kept = word == "on";
+                    self.client.publish_description(host);
                     Reply::Ok
                 }
                 _ => error("ERR syntax error"),
             },
-            ("no-touch", [switch]) => match lower(switch).as_str() {
+            ("no-touch", [switch]) => match to_lowercase(switch).as_str() {
                 "on" | "off" => Reply::Ok,
                 _ => error("ERR syntax error"),
             },
-            ("tracking", [switch, options @ ..]) => self.client_tracking(switch, options, host),
-            ("trackinginfo", []) => self.tracking_info(host),
-            ("getredir", []) => self.tracking_redirect(),
-            ("caching", [answer]) => self.client_caching(answer),
+            ("tracking", [switch, options @ ..]) => {
+                self.tracking.configure(switch, options, &mut self.client, host)
+            }
+            ("trackinginfo", []) => self.tracking.info(self.client.id(), host),
+            ("getredir", []) => self.tracking.redirect_reply(),
+            ("caching", [answer]) => self.tracking.set_caching(answer),
             ("unblock", [id, reason @ ..]) if reason.len() <= 1 => unblock(id, reason, host),
             ("pause", [timeout, mode @ ..]) if mode.len() <= 1 => {
                 pause(timeout, mode.first(), host)
@@ -83,11 +86,13 @@ impl Connection {
     }
 
     /// Publishes the connection's attributes, including the sizes of the current command.
-    fn describe(&mut self, args: &[Bytes], host: &dyn Host) {
-        self.description.argument_bytes = args.iter().map(Bytes::len).sum();
-        self.description.request_bytes = request_bytes(args);
-        host.update_client(self.id, &self.description);
-        (self.description.argument_bytes, self.description.request_bytes) = (0, 0);
+    fn publish_sizes(&mut self, args: &[Bytes], host: &dyn Host) {
+        let description = self.client.description_mut();
+        description.argument_bytes = args.iter().map(Bytes::len).sum();
+        description.request_bytes = request_bytes(args);
+        self.client.publish_description(host);
+        let description = self.client.description_mut();
+        (description.argument_bytes, description.request_bytes) = (0, 0);
     }
 
     fn set_info(&mut self, what: &str, value: &[u8], host: &dyn Host) -> Reply {
@@ -98,69 +103,70 @@ impl Connection {
         };
         match what {
             "lib-name" => {
-                self.description.library_name = value;
+                self.client.description_mut().library_name = value;
             }
-            "lib-ver" => self.description.library_version = value,
+            "lib-ver" => self.client.description_mut().library_version = value,
             _ => return error(&format!("ERR Unrecognized option '{what}'")),
         }
-        host.update_client(self.id, &self.description);
+        self.client.publish_description(host);
         Reply::Ok
     }
+}
 
-    /// Executes `CLIENT KILL`, in its `addr:port` or its filter form.
-    fn client_kill(&mut self, rest: &[Bytes], host: &dyn Host) -> Reply {
-        let mut filter = KillFilter { skip: Some(self.id), ..KillFilter::default() };
-        if let [address] = rest {
-            filter.address = Some(text(address));
-            filter.skip = None;
-            return match host.client_kill(&filter) {
-                0 => error("ERR No such client"),
-                _ => Reply::Ok,
-            };
-        }
-        for pair in rest.chunks(2) {
-            let [option, value] = pair else { return error("ERR syntax error") };
-            let value = text(value);
-            match lower(option).as_str() {
-                "id" => match value.parse() {
-                    Ok(id) if id > 0 => filter.id = Some(id),
-                    _ => return error("ERR client-id should be greater than 0"),
-                },
-                "addr" => filter.address = Some(value),
-                "laddr" => filter.local_address = Some(value),
-                "type" => match value.to_ascii_lowercase() {
-                    kind if KINDS.contains(&kind.as_str()) => {
-                        filter.kind = Some(kind);
-                    }
-                    _ => return error(&format!("ERR Unknown client type '{value}'")),
-                },
-                "user" if value == "default" || host.users().get(value.as_bytes()).is_some() => {
-                    filter.user = Some(value);
-                }
-                "user" => return error(&format!("ERR No such user '{value}'")),
-                "skipme" => match value.to_ascii_lowercase().as_str() {
-                    "yes" => filter.skip = Some(self.id),
-                    "no" => filter.skip = None,
-                    _ => return error("ERR syntax error"),
-                },
-                _ => return error("ERR syntax error"),
-            }
-        }
-        Reply::Integer(i64::try_from(host.client_kill(&filter)).unwrap_or(i64::MAX))
+/// Executes `CLIENT KILL`, in its `addr:port` or its filter form.
+fn client_kill(own_id: u64, rest: &[Bytes], host: &dyn Host) -> Reply {
+    let mut filter = KillFilter { skip: Some(own_id), ..KillFilter::default() };
+    if let [address] = rest {
+        filter.address = Some(to_text(address));
+        filter.skip = None;
+        return match host.client_kill(&filter) {
+            0 => error("ERR No such client"),
+            _ => Reply::Ok,
+        };
     }
+    for pair in rest.chunks(2) {
+        let [option, value] = pair else { return error("ERR syntax error") };
+        let value = to_text(value);
+        match to_lowercase(option).as_str() {
+            "id" => match value.parse() {
+                Ok(id) if id > 0 => filter.id = Some(id),
+                _ => return error("ERR client-id should be greater than 0"),
+            },
+            "addr" => filter.address = Some(value),
+            "laddr" => filter.local_address = Some(value),
+            "type" => match value.to_ascii_lowercase() {
+                kind if KINDS.contains(&kind.as_str()) => {
+                    filter.kind = Some(kind);
+                }
+                _ => return error(&format!("ERR Unknown client type '{value}'")),
+            },
+            "user" if value == "default" || host.users().get(value.as_bytes()).is_some() => {
+                filter.user = Some(value);
+            }
+            "user" => return error(&format!("ERR No such user '{value}'")),
+            "skipme" => match value.to_ascii_lowercase().as_str() {
+                "yes" => filter.skip = Some(own_id),
+                "no" => filter.skip = None,
+                _ => return error("ERR syntax error"),
+            },
+            _ => return error("ERR syntax error"),
+        }
+    }
+    Reply::Integer(i64::try_from(host.client_kill(&filter)).unwrap_or(i64::MAX))
 }
 
 fn client_list(rest: &[Bytes], host: &dyn Host) -> Reply {
     let (mut ids, mut of_kind) = (Vec::new(), None);
     match rest {
         [] => {}
-        [key, kind_given] if lower(key) == "type" => match lower(kind_given).as_str() {
-            kind if KINDS.contains(&kind) => of_kind = Some(lower(kind_given)),
-            _ => return error(&format!("ERR Unknown client type '{}'", text(kind_given))),
+        [key, kind_given] if to_lowercase(key) == "type" => match to_lowercase(kind_given).as_str()
+        {
+            kind if KINDS.contains(&kind) => of_kind = Some(to_lowercase(kind_given)),
+            _ => return error(&format!("ERR Unknown client type '{}'", to_text(kind_given))),
         },
-        [key, list @ ..] if lower(key) == "id" && !list.is_empty() => {
+        [key, list @ ..] if to_lowercase(key) == "id" && !list.is_empty() => {
             for id in list {
-                match integer(id) {
+                match parse_integer(id) {
                     Some(id) => ids.push(id.cast_unsigned()),
                     None => return error("ERR Invalid client ID"),
                 }
@@ -172,12 +178,12 @@ fn client_list(rest: &[Bytes], host: &dyn Host) -> Reply {
 }
 
 fn pause(timeout: &[u8], mode: Option<&Bytes>, host: &dyn Host) -> Reply {
-    let only_writes = match mode.map(|mode| lower(mode)).as_deref() {
+    let only_writes = match mode.map(|mode| to_lowercase(mode)).as_deref() {
         None | Some("all") => false,
         Some("write") => true,
         Some(_) => return error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
     };
-    let Some(millis) = integer(timeout) else {
+    let Some(millis) = parse_integer(timeout) else {
         return error("ERR timeout is not an integer or out of range");
     };
     let Ok(millis) = u64::try_from(millis) else { return error("ERR timeout is negative") };
@@ -194,21 +200,12 @@ fn pause(timeout: &[u8], mode: Option<&Bytes>, host: &dyn Host) -> Reply {
 fn unblock(id: &[u8], reason: &[Bytes], host: &dyn Host) -> Reply {
     let with_error = match reason {
         [] => false,
-        [reason] if lower(reason) == "timeout" => false,
-        [reason] if lower(reason) == "error" => true,
+        [reason] if to_lowercase(reason) == "timeout" => false,
+        [reason] if to_lowercase(reason) == "error" => true,
         _ => return error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
     };
-    match integer(id) {
+    match parse_integer(id) {
         Some(id) => Reply::Integer(i64::from(host.client_unblock(id.cast_unsigned(), with_error))),
         None => error("ERR value is not an integer or out of range"),
     }
-}
-
-pub(crate) fn bad_name() -> Reply {
-    error("ERR Client names cannot contain spaces, newlines or special characters.")
-}
-
-/// Validates a name or version for `CLIENT LIST`, which must be printable ASCII without spaces.
-pub(crate) fn attribute(bytes: &[u8]) -> Option<String> {
-    bytes.iter().all(|byte| (b'!'..=b'~').contains(byte)).then(|| text(bytes))
 }

@@ -5,9 +5,9 @@ use kontiki_kv::Reply;
 use kontiki_kv::command::wrong_arity;
 use kontiki_types::Slot;
 
-use super::local;
-use crate::connection::cluster::slot_map::{self, Map};
-use crate::connection::txn::scatter_gather::Parts;
+use crate::connection::args::{parse_integer, to_lowercase, unknown_subcommand};
+use crate::connection::cluster::slot_map::{self, SlotMapKind};
+use crate::connection::txn::scatter_gather::ScatterGather;
 use crate::connection::{Connection, HeldCommand, Step, error};
 use crate::host::Host;
 use crate::routing_table::RoutingTable;
@@ -15,12 +15,12 @@ use crate::types::{FIRST_GROUP, Target};
 
 impl Connection {
     pub(crate) fn cluster_command(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
-        let sub = local::lower(&args[1]);
+        let sub = to_lowercase(&args[1]);
         let me = host.node_id();
         let reply = match (sub.as_str(), &args[2..]) {
-            ("slots", []) => return self.map(Map::Slots),
-            ("shards", []) => return self.map(Map::Shards),
-            ("nodes", []) => return self.map(Map::Nodes),
+            ("slots", []) => return self.map(SlotMapKind::Slots),
+            ("shards", []) => return self.map(SlotMapKind::Shards),
+            ("nodes", []) => return self.map(SlotMapKind::Nodes),
             ("info", []) => Reply::Verbatim(slot_map::info(&host.routing_table()).into()),
             // Each node is reported as its own shard, whichever groups it replicates.
             ("myid" | "myshardid", []) => match host.routing_table().nodes.get(&me) {
@@ -31,24 +31,27 @@ impl Connection {
             ("countkeysinslot", [slot]) => match number_of_slot(slot) {
                 Ok(slot) => {
                     let to = target(&host.routing_table(), slot);
-                    return Step::Hold(HeldCommand::Parts(Box::new(Parts::count(slot, to))));
+                    return Step::Hold(HeldCommand::ScatterGather(Box::new(ScatterGather::count(
+                        slot, to,
+                    ))));
                 }
                 Err(reply) => reply,
             },
-            ("getkeysinslot", [slot, count]) => match (number_of_slot(slot), local::integer(count))
-            {
-                (Ok(slot), Some(count @ 0..)) => {
-                    let to = target(&host.routing_table(), slot);
-                    let parts = Parts::keys(slot, count.cast_unsigned(), to);
-                    return Step::Hold(HeldCommand::Parts(Box::new(parts)));
+            ("getkeysinslot", [slot, count]) => {
+                match (number_of_slot(slot), parse_integer(count)) {
+                    (Ok(slot), Some(count @ 0..)) => {
+                        let to = target(&host.routing_table(), slot);
+                        let parts = ScatterGather::keys(slot, count.cast_unsigned(), to);
+                        return Step::Hold(HeldCommand::ScatterGather(Box::new(parts)));
+                    }
+                    (Ok(_), Some(_)) => error("ERR Invalid slot or number of keys"),
+                    (Ok(_), None) => error("ERR value is not an integer or out of range"),
+                    (Err(reply), _) => reply,
                 }
-                (Ok(_), Some(_)) => error("ERR Invalid slot or number of keys"),
-                (Ok(_), None) => error("ERR value is not an integer or out of range"),
-                (Err(reply), _) => reply,
-            },
+            }
             ("links", []) => slot_map::links(&host.routing_table(), me),
             ("replicas" | "slaves", [name]) => {
-                slot_map::replicas(&host.routing_table(), name, self.port)
+                slot_map::replicas(&host.routing_table(), name, self.cluster.port())
             }
             (
                 "slots" | "shards" | "nodes" | "info" | "myid" | "myshardid" | "keyslot"
@@ -60,35 +63,35 @@ impl Connection {
                     "ERR CLUSTER {} is not how this cluster is changed: use `{instead}`",
                     sub.to_ascii_uppercase()
                 )),
-                None => local::unknown_subcommand(&args[1], "CLUSTER"),
+                None => unknown_subcommand(&args[1], "CLUSTER"),
             },
         };
         Step::Reply(reply)
     }
 
     /// Serves a slot map. The client is treated as cluster-aware from now on.
-    fn map(&mut self, map: Map) -> Step {
-        self.cluster_state.has_asked = true;
-        Step::Map(map)
+    fn map(&mut self, map: SlotMapKind) -> Step {
+        self.cluster.set_cluster_aware();
+        Step::SlotMap(map)
     }
 
     pub(crate) fn readonly(&mut self, host: &dyn Host) -> Reply {
-        self.cluster_state.has_asked = true;
+        self.cluster.set_cluster_aware();
         self.set_readonly(true, host);
         Reply::Ok
     }
 
     pub(crate) fn set_readonly(&mut self, is_readonly: bool, host: &dyn Host) {
-        self.cluster_state.is_readonly = is_readonly;
-        self.description.is_readonly = is_readonly;
-        host.update_client(self.id, &self.description);
+        self.cluster.set_readonly(is_readonly);
+        self.client.description_mut().is_readonly = is_readonly;
+        self.client.publish_description(host);
     }
 }
 
 /// Returns whether this is a `CLUSTER` subcommand that reconfigures a Redis Cluster. These are not
 /// in the command table, and their error names the Kontiki equivalent.
-pub(crate) fn is_foreign(command: &str, sub: &[u8]) -> bool {
-    command == "cluster" && instead(&local::lower(sub)).is_some()
+pub(crate) fn is_reconfiguration(command: &str, sub: &[u8]) -> bool {
+    command == "cluster" && instead(&to_lowercase(sub)).is_some()
 }
 
 /// Returns the Kontiki equivalent of a subcommand that reconfigures a Redis Cluster.
@@ -114,7 +117,7 @@ fn target(routing: &RoutingTable, slot: Slot) -> Target {
 }
 
 fn number_of_slot(text: &[u8]) -> Result<Slot, Reply> {
-    let number = local::integer(text);
+    let number = parse_integer(text);
     let number = number.ok_or_else(|| error("ERR value is not an integer or out of range"))?;
     let slot = u16::try_from(number).ok().and_then(Slot::new);
     slot.ok_or_else(|| error("ERR Invalid slot"))

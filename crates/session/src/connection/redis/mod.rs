@@ -1,7 +1,9 @@
 //! Commands that a connection executes locally, such as `CLIENT`, `CLUSTER` and `ACL`.
 
 pub(crate) mod acl;
-pub(crate) mod client;
+mod client;
 pub(crate) mod cluster;
-pub(crate) mod local;
+mod local;
 pub(crate) mod monitor;
+mod multi;
+mod pubsub;

@@ -9,23 +9,16 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::table::{Entry, Flag};
 
-use crate::connection::accounting::without_secrets;
-use crate::connection::pubsub::subscriber::DeferredAction;
-use crate::connection::{CommandState, Connection, Item, Step};
-use crate::host::Host;
-
-/// A command formatted for monitors.
-#[derive(Debug)]
-pub(crate) struct MonitorLine {
-    database: u8,
-    pub(crate) words: Vec<u8>,
-}
+use crate::connection::args::redact_secrets;
+use crate::connection::pubsub::deferred::DeferredAction;
+use crate::connection::{CommandState, Connection, MonitorLine, QueueItem, Step};
+use crate::host::Monitoring;
 
 /// Formats a command's arguments for `MONITOR`: each quoted and preceded by a space, with secrets
 /// redacted.
 pub fn quoted(args: &[Bytes]) -> Vec<u8> {
     let mut words = Vec::new();
-    for arg in without_secrets(args) {
+    for arg in redact_secrets(args) {
         words.extend_from_slice(b" \"");
         for &byte in arg {
             match byte {
@@ -46,7 +39,7 @@ pub fn quoted(args: &[Bytes]) -> Vec<u8> {
 }
 
 /// Returns whether a command accesses keys or publishes, which Redis forbids to a monitor.
-pub(crate) fn is_of_keys(entry: &Entry) -> bool {
+pub(crate) fn accesses_keys(entry: &Entry) -> bool {
     entry.is(Flag::Write)
         || entry.is(Flag::Readonly)
         || ["publish", "spublish"].contains(&entry.name)
@@ -54,34 +47,33 @@ pub(crate) fn is_of_keys(entry: &Entry) -> bool {
 
 impl Connection {
     pub(crate) fn monitor(&mut self) -> Step {
-        if std::mem::replace(&mut self.description.is_monitor, true) {
+        if std::mem::replace(&mut self.client.description_mut().is_monitor, true) {
             return Step::Silent;
         }
-        Step::Turn(DeferredAction::Monitor)
+        Step::Deferred(DeferredAction::Monitor)
     }
 
     /// Reports the current command, which resulted in `step`, or buffers it until its transaction
     /// executes.
-    pub(crate) fn show(&mut self, args: &[Bytes], step: &Step, host: &dyn Host) {
-        if self.account.is_refused(step) {
-            return self.seen.clear();
+    pub(crate) fn feed_monitors(&mut self, args: &[Bytes], step: &Step, host: &dyn Monitoring) {
+        if self.accounting.is_rejected(step) {
+            return self.multi.clear_monitor_lines();
         }
-        let entry = self.account.command().filter(|entry| !entry.is(Flag::Admin));
+        let entry = self.accounting.command().filter(|entry| !entry.is(Flag::Admin));
         let Some(entry) = entry else { return };
-        let seen = MonitorLine { database: self.database, words: quoted(args) };
-        match &mut self.transaction {
-            Some(transaction) if entry.name != "multi" => transaction.seen.push(seen),
-            _ if entry.name == "exec" => self.seen.push(seen),
-            _ => host.feed_monitors(self.id, seen.database, &seen.words),
+        let line = MonitorLine { database: self.client.database(), quoted_args: quoted(args) };
+        if let Some(line) = self.multi.buffer_monitor_line(entry, line) {
+            host.feed_monitors(self.client.id(), line.database, &line.quoted_args);
         }
     }
 
     /// Reports an answered `EXEC`, with its commands if it took effect.
-    pub(crate) fn show_exec(&self, item: &Item, host: &dyn Host) {
+    pub(crate) fn feed_monitors_exec(&self, item: &QueueItem, host: &dyn Monitoring) {
+        let lines = &item.effects.monitor_lines;
         let is_executed = matches!(&item.state, CommandState::Ready(Reply::Array(_)));
-        let begin = if is_executed { 0 } else { item.seen.len().saturating_sub(1) };
-        for MonitorLine { database, words } in &item.seen[begin..] {
-            host.feed_monitors(self.id, *database, words);
+        let start = if is_executed { 0 } else { lines.len().saturating_sub(1) };
+        for MonitorLine { database, quoted_args } in &lines[start..] {
+            host.feed_monitors(self.client.id(), *database, quoted_args);
         }
     }
 }

@@ -10,9 +10,10 @@ fn asked(client: &mut Client) -> Vec<(u64, Option<Logged>)> {
     let request = |request: Request| {
         let logged = match request.ask {
             Ask::Read(_) => None,
-            Ask::Write(write) => match Proposal::decode(&write.proposal).expect("sound").body {
+            Ask::Write(write) => match Proposal::decode(&write.proposal).expect("well-formed").body
+            {
                 Body::Write(write) => {
-                    Some((Write::decode(&write.command).expect("sound"), write.after))
+                    Some((Write::decode(&write.command).expect("well-formed"), write.after))
                 }
                 other => panic!("no client sends {other:?}"),
             },
@@ -103,7 +104,7 @@ fn a_read_that_the_log_refuses_is_read_all_the_same() {
         }
         assert!(matches!(asked(&mut client)[..], [(1, None)]));
         client.send("SET other 2");
-        assert_eq!(client.writes()[0].low, Seq(2), "no later write may get ahead of the read");
+        assert_eq!(client.writes()[0].low, Seq(2), "no later write may overtake the read");
         client.answer(1, Reply::Nil);
         client.answer(2, Reply::Ok);
         assert_eq!(client.output(), format!("-{}\r\n$-1\r\n+OK\r\n", failure.line()));

@@ -8,7 +8,7 @@ fn seen(client: &Client) -> Vec<String> {
 }
 
 fn monitored() -> Client {
-    Client::with(Still { seen: Some(RefCell::default()), ..Still::default() })
+    Client::with(FakeHost { seen: Some(RefCell::default()), ..FakeHost::default() })
 }
 
 #[test]

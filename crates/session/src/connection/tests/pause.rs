@@ -72,7 +72,7 @@ fn a_transaction_that_writes_waits_with_its_exec() {
 fn a_client_that_waits_for_keys_takes_nothing_during_a_pause() {
     let mut client = Client::new();
     client.send("BLPOP k 0");
-    let ticket = client.requests.pop().expect("a question").ticket;
+    let ticket = client.requests.pop().expect("a request").ticket;
     client.host.pause.set(Some(Pause { until: kontiki_types::Instant(9), only_writes: true }));
     client.answer(ticket, Reply::Integer(0));
     assert!(client.requests.is_empty());
@@ -106,7 +106,7 @@ fn a_call_by_name_waits_until_its_script_is_known_to_only_read() {
         let mut client = Client::new();
         client.host.pause.set(Some(Pause { until: kontiki_types::Instant(9), only_writes: true }));
         client.send(&format!("EVALSHA {sum} 0"));
-        let question = client.requests.pop().expect("a question");
+        let question = client.requests.pop().expect("a request");
         assert!(matches!(question.ask, Ask::Read(_)) && client.connection.is_paused());
         client.answer(question.ticket, Reply::Bulk(text.into()));
         assert_eq!(client.connection.is_paused(), waits, "{text}");

@@ -133,7 +133,7 @@ fn messages_come_between_replies_and_only_while_subscribed() {
     let heard = Message { topic: Topic::Channel, channel: "c".into(), payload: "late".into() };
     client.host.publish(heard.clone());
     client.hear();
-    assert_eq!(client.output(), message("late"), "a reply that is due holds up no message");
+    assert_eq!(client.output(), message("late"), "a pending reply does not delay a message");
     client.host.publish(heard);
     client.send("UNSUBSCRIBE");
     client.hear();

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use super::*;
 
 fn with(entry_bytes: usize, budget: &QueueBudget) -> Client {
-    let mut client = Client::new();
-    client.connection.limits.entry_bytes = entry_bytes;
+    let mut client = Client::with_entry_bytes(entry_bytes);
     client.connection = client.connection.with_budget(budget.clone());
     client
 }
@@ -28,7 +27,7 @@ fn a_transaction_that_no_entry_can_hold_is_refused_while_it_is_queued() {
         let output = client.output();
         assert!(output.contains("-ERR the transaction needs "), "{output}");
         assert!(output.contains(" more than entry-bytes-max 10000"), "{output}");
-        assert_eq!(budget.used(), 0, "what will not be carried out takes no memory");
+        assert_eq!(budget.used(), 0, "an aborted transaction uses no memory");
         client.send(&command);
         client.send("EXEC");
         let line = "-EXECABORT Transaction discarded because of previous errors.\r\n";

@@ -79,7 +79,7 @@ impl Ours {
     /// Answers the connection's pending requests.
     fn answer(&mut self) {
         let requests = std::mem::take(&mut self.client.requests);
-        assert!(!requests.is_empty(), "the connection waits for nothing");
+        assert!(!requests.is_empty(), "the connection is stalled without a request");
         for Request { ticket, ask, .. } in requests {
             let reply = match ask {
                 Ask::Read(read) => match self.machine.query(&read, LogTime(0)) {
@@ -91,11 +91,12 @@ impl Ours {
                     let id = LogId { term: Term(1), index: Index(self.index) };
                     let mut outcomes = Vec::new();
                     let mut proposal = write.proposal.to_vec();
-                    Proposal::restamp(&mut proposal, self.client.host.log_time()).expect("sound");
+                    Proposal::restamp(&mut proposal, self.client.host.log_time())
+                        .expect("well-formed");
                     let entry = (id, Some(proposal.into()));
                     self.machine.apply(&[entry], &mut outcomes).expect("an entry");
                     let touched = self.machine.take_touched();
-                    self.client.host.tracking(&mut |all| {
+                    self.client.host.with_tracking(&mut |all| {
                         all.touch(touched.clone(), |client| Some(client.connection))
                     });
                     match outcomes.pop().map(|outcome| outcome.verdict) {
@@ -167,11 +168,15 @@ impl Redis {
     pub(super) fn answers(&mut self, sequences: &[Vec<&str>]) -> Vec<String> {
         let lines = sequences.iter().flat_map(|sequence| sequence.iter().chain(&END));
         let sent: String = lines.flat_map(|line| [line, "\r\n"]).collect();
-        self.0.get_mut().write_all(sent.as_bytes()).expect("it reads");
+        self.0.get_mut().write_all(sent.as_bytes()).expect("write to redis-server");
         let answer = |_| {
             let mut output = String::new();
             while !output.ends_with(END_REPLY) {
-                assert_ne!(self.0.read_line(&mut output).expect("an answer"), 0, "it has closed");
+                assert_ne!(
+                    self.0.read_line(&mut output).expect("an answer"),
+                    0,
+                    "connection closed"
+                );
             }
             output
         };

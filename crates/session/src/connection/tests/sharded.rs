@@ -51,7 +51,7 @@ fn slots(text: &str) -> SlotSet {
 }
 
 /// Returns a routing table in which `leaders[g - 1]` leads group g; 0 means unknown.
-fn atlas(leaders: [u64; 3]) -> RoutingTable {
+fn routing_table(leaders: [u64; 3]) -> RoutingTable {
     let info = |id: u64| NodeInfo {
         id: NodeId(id),
         incarnation: Incarnation(0xab00 + id),
@@ -76,8 +76,8 @@ fn atlas(leaders: [u64; 3]) -> RoutingTable {
     }
 }
 
-fn host() -> Still {
-    Still { atlas: Arc::new(atlas([1, 2, 3])), ..Still::default() }
+fn host() -> FakeHost {
+    FakeHost { routing_table: Arc::new(routing_table([1, 2, 3])), ..FakeHost::default() }
 }
 
 /// Returns a client that is not cluster-aware.
@@ -87,7 +87,7 @@ fn plain() -> Client {
 
 /// Returns a client whose multi-slot commands are split by slot.
 fn cut() -> Client {
-    Client::with(Still { cross_slot: CrossSlot::Refuse, ..host() })
+    Client::with(FakeHost { cross_slot: CrossSlot::Refuse, ..host() })
 }
 
 /// Returns a client that has requested the slot map.
@@ -180,13 +180,20 @@ fn a_read_that_comes_again_after_it_was_sent_away_is_served() {
     client.answer(2, Reply::Integer(0));
     client.output();
     for _ in 0..2 {
-        assert_eq!(client.reply("SET a 1"), "-MOVED 15495 10.0.0.3:7000\r\n", "a write is not");
+        assert_eq!(
+            client.reply("SET a 1"),
+            "-MOVED 15495 10.0.0.3:7000\r\n",
+            "writes are always redirected"
+        );
     }
 }
 
 #[test]
 fn a_client_that_asked_waits_here_while_nobody_is_known_to_lead() {
-    let mut client = Client::with(Still { atlas: Arc::new(atlas([1, 0, 3])), ..Still::default() });
+    let mut client = Client::with(FakeHost {
+        routing_table: Arc::new(routing_table([1, 0, 3])),
+        ..FakeHost::default()
+    });
     client.send("CLUSTER SHARDS");
     client.send("GET c");
     assert_eq!(client.one_ask().1, Target::Slot(slot(C)));
@@ -200,7 +207,11 @@ fn asking_and_readonly_keep_a_command_here() {
     assert_eq!(client.one_ask().1, Target::Slot(slot(A)));
     client.answer(2, Reply::Nil);
     client.output();
-    assert_eq!(client.reply("SET a 1"), "-MOVED 15495 10.0.0.3:7000\r\n", "ASKING holds once");
+    assert_eq!(
+        client.reply("SET a 1"),
+        "-MOVED 15495 10.0.0.3:7000\r\n",
+        "ASKING applies to one command"
+    );
     client.reply("READONLY");
     client.send("GET a");
     assert_eq!(client.asks().len(), 1, "a replica is here");
@@ -214,9 +225,9 @@ fn asking_and_readonly_keep_a_command_here() {
 
 #[test]
 fn the_setting_overrules_what_a_client_asked() {
-    let mut client = Client::with(Still { redirect: Redirect::Always, ..host() });
+    let mut client = Client::with(FakeHost { redirect: Redirect::Always, ..host() });
     assert_eq!(client.reply("GET a"), "-MOVED 15495 10.0.0.3:7000\r\n");
-    let mut client = Client::with(Still { redirect: Redirect::Never, ..host() });
+    let mut client = Client::with(FakeHost { redirect: Redirect::Never, ..host() });
     client.send("CLUSTER SLOTS");
     client.send("GET a");
     assert_eq!(client.asks().len(), 1);
@@ -323,7 +334,7 @@ fn a_command_of_very_many_slots_has_some_of_them_under_way_at_once() {
             client.answer(ticket, Reply::Integer(keys.len() as i64));
         }
     }
-    assert_eq!((largest, deleted), (pipeline::scatter_gather::PARTS_MAX, 2000));
+    assert_eq!((largest, deleted), (txn::scatter_gather::PARTS_MAX, 2000));
     assert!(slots > 1500, "{slots}");
     assert_eq!(client.output(), ":2000\r\n");
     assert!(client.send("PING"));
@@ -385,7 +396,7 @@ fn dbsize_counts_each_slot_once_and_asks_again_for_those_that_have_moved() {
         .iter()
         .enumerate()
         .map(|(at, third)| {
-            (at as u64, Target::Slot(slots(third).first().expect("some")), count(third))
+            (at as u64, Target::Slot(slots(third).first().expect("a slot")), count(third))
         })
         .collect();
     assert_eq!(asks, expected);
@@ -414,7 +425,7 @@ fn keys_and_flushall_go_to_every_group() {
     let asks = client.asks();
     assert_eq!(asks.len(), 3);
     client.send("GET a");
-    assert!(client.requests.is_empty(), "what follows a flush waits for it");
+    assert!(client.requests.is_empty(), "later commands wait for a flush");
     for (ticket, _, _) in asks {
         client.answer(ticket, part(Reply::Ok, if ticket == 4 { "6000" } else { "" }));
     }
@@ -427,7 +438,10 @@ fn keys_and_flushall_go_to_every_group() {
 
 #[test]
 fn one_that_asked_for_the_map_sees_what_this_node_leads() {
-    let mut client = Client::with(Still { atlas: Arc::new(atlas([1, 2, 1])), ..Still::default() });
+    let mut client = Client::with(FakeHost {
+        routing_table: Arc::new(routing_table([1, 2, 1])),
+        ..FakeHost::default()
+    });
     client.send("CLUSTER NODES");
     client.output();
     client.send("DBSIZE");
@@ -457,7 +471,10 @@ fn one_that_asked_for_the_map_sees_what_this_node_leads() {
     assert_eq!(to, Target::Slot(slot(10923)));
     client.answer(ticket, step(0, &["a"]));
     assert_eq!(client.output(), "*2\r\n$1\r\n0\r\n*1\r\n$1\r\na\r\n");
-    let mut nothing = Client::with(Still { atlas: Arc::new(atlas([2, 2, 3])), ..Still::default() });
+    let mut nothing = Client::with(FakeHost {
+        routing_table: Arc::new(routing_table([2, 2, 3])),
+        ..FakeHost::default()
+    });
     nothing.send("CLUSTER NODES");
     nothing.output();
     assert_eq!(nothing.reply("DBSIZE"), ":0\r\n");
@@ -477,7 +494,7 @@ fn a_scan_goes_on_while_it_finds_little() {
         client
             .answer(ticket, Reply::Array(vec![bulk(&next.to_string()), Reply::Array(Vec::new())]));
     }
-    assert_eq!(steps, 16, "but not for ever");
+    assert_eq!(steps, 16, "the number of steps is bounded");
     assert!(client.output().ends_with("*0\r\n"));
 }
 
@@ -501,9 +518,10 @@ fn randomkey_asks_on_until_a_group_has_a_key() {
 
 #[test]
 fn wait_answers_for_the_groups_that_were_written_to() {
-    let mut atlas = atlas([1, 2, 3]);
-    atlas.groups.get_mut(&GroupId(2)).expect("there").nodes.clear();
-    let mut client = Client::with(Still { atlas: Arc::new(atlas), ..Still::default() });
+    let mut routing_table = routing_table([1, 2, 3]);
+    routing_table.groups.get_mut(&GroupId(2)).expect("a group").nodes.clear();
+    let mut client =
+        Client::with(FakeHost { routing_table: Arc::new(routing_table), ..FakeHost::default() });
     client.send("SET a 1");
     client.answer(0, Reply::Ok);
     client.send("WAIT 1 0");
@@ -562,13 +580,13 @@ fn the_map_changes_with_the_atlas() {
     let mut client = plain();
     let before = client.reply("CLUSTER NODES");
     assert_eq!(client.reply("CLUSTER NODES"), before);
-    client.host.atlas = Arc::new(atlas([2, 2, 3]));
+    client.host.routing_table = Arc::new(routing_table([2, 2, 3]));
     let after = client.reply("CLUSTER NODES");
     assert!(after.contains(" 0-5460 5461-10922\n"), "{after}");
     // A cloned routing table does not share the cached replies.
-    let mut copy = RoutingTable::clone(&client.host.atlas);
-    copy.groups.get_mut(&GroupId(1)).expect("there").leader = Some(NodeId(1));
-    client.host.atlas = Arc::new(copy);
+    let mut copy = RoutingTable::clone(&client.host.routing_table);
+    copy.groups.get_mut(&GroupId(1)).expect("a group").leader = Some(NodeId(1));
+    client.host.routing_table = Arc::new(copy);
     assert_eq!(client.reply("CLUSTER NODES"), before);
 }
 
@@ -579,7 +597,7 @@ fn the_state_is_ok_when_every_slot_has_a_leader() {
     for line in ["cluster_state:ok", "cluster_slots_ok:16384", "cluster_size:3"] {
         assert!(info.contains(line), "{info}");
     }
-    client.host.atlas = Arc::new(atlas([1, 0, 3]));
+    client.host.routing_table = Arc::new(routing_table([1, 0, 3]));
     let info = client.reply("CLUSTER INFO");
     for line in ["cluster_state:fail", "cluster_slots_assigned:16384", "cluster_slots_fail:5462"] {
         assert!(info.contains(line), "{info}");
@@ -588,11 +606,12 @@ fn the_state_is_ok_when_every_slot_has_a_leader() {
 
 #[test]
 fn slots_of_nobody_are_not_served_yet() {
-    let mut atlas = atlas([1, 2, 3]);
+    let mut routing_table = routing_table([1, 2, 3]);
     let mut controller = Controller::new();
     tell(&mut controller, 1, Op::Join { groups: vec![(GroupId(1), vec![NodeId(1)])] });
-    atlas.configuration = Some(Arc::new(controller.configuration().clone()));
-    let mut client = Client::with(Still { atlas: Arc::new(atlas), ..Still::default() });
+    routing_table.configuration = Some(Arc::new(controller.configuration().clone()));
+    let mut client =
+        Client::with(FakeHost { routing_table: Arc::new(routing_table), ..FakeHost::default() });
     client.send("DBSIZE");
     assert_eq!(client.one_ask().1, Target::Slot(slot(0)), "it waits for an owner");
     client.fail(0, Failure::Unavailable);
@@ -608,9 +627,9 @@ fn slots_of_nobody_are_not_served_yet() {
 #[test]
 fn nobody_is_sent_to_a_leader_that_has_fallen_silent() {
     let mut client = asked();
-    let mut atlas = atlas([1, 2, 3]);
-    atlas.nodes.get_mut(&NodeId(3)).expect("a node").1 = false;
-    client.host.atlas = Arc::new(atlas);
+    let mut routing_table = routing_table([1, 2, 3]);
+    routing_table.nodes.get_mut(&NodeId(3)).expect("a node").1 = false;
+    client.host.routing_table = Arc::new(routing_table);
     client.send("SET a 1");
     assert_eq!(client.one_ask().1, Target::Slot(slot(A)));
     assert_eq!(client.connection.output().len(), 0);
@@ -657,9 +676,10 @@ fn what_would_change_a_redis_cluster_names_what_to_use() {
 
 #[test]
 fn a_store_that_is_not_sharded_serves_cluster_clients_and_plain_ones_as_before() {
-    let mut atlas = atlas([2, 2, 2]);
-    atlas.configuration = None;
-    let mut client = Client::with(Still { atlas: Arc::new(atlas), ..Still::default() });
+    let mut routing_table = routing_table([2, 2, 2]);
+    routing_table.configuration = None;
+    let mut client =
+        Client::with(FakeHost { routing_table: Arc::new(routing_table), ..FakeHost::default() });
     let slots = client.reply("CLUSTER SLOTS");
     assert!(slots.starts_with("*1\r\n*5\r\n:0\r\n:16383\r\n*4\r\n$8\r\n10.0.0.2\r\n"), "{slots}");
     assert!(client.reply("CLUSTER INFO").contains("cluster_state:ok"));
@@ -674,11 +694,12 @@ fn a_store_that_is_not_sharded_serves_cluster_clients_and_plain_ones_as_before()
 /// Nodes 1 and 2 have a TLS port, and node 3 has no certificate yet.
 #[test]
 fn a_client_that_speaks_tls_is_told_of_tls_ports() {
-    let mut atlas = atlas([1, 2, 3]);
-    for (info, _) in atlas.nodes.values_mut().filter(|(info, _)| info.id != NodeId(3)) {
+    let mut routing_table = routing_table([1, 2, 3]);
+    for (info, _) in routing_table.nodes.values_mut().filter(|(info, _)| info.id != NodeId(3)) {
         info.resp_tls = format!("10.0.0.{}:7400", info.id.0);
     }
-    let mut client = Client::with(Still { atlas: Arc::new(atlas), ..Still::default() });
+    let mut client =
+        Client::with(FakeHost { routing_table: Arc::new(routing_table), ..FakeHost::default() });
     client.connection = client.connection.at(Port::Tls);
     for (command, port) in [
         ("CLUSTER SLOTS", ":7400\r\n"),

@@ -97,7 +97,7 @@ fn a_reply_that_a_change_has_overtaken_is_followed_by_word_of_it() {
     client.send("CLIENT TRACKING ON");
     client.send("GET a");
     let touched = ChangedKeys { all: false, keys: vec![(None, "a".into())] };
-    client.host.tracking(&mut |all| all.touch(touched.clone(), |_| None));
+    client.host.with_tracking(&mut |all| all.touch(touched.clone(), |_| None));
     client.hear();
     client.output();
     let ticket = client.tickets()[0];

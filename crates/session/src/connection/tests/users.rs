@@ -1,5 +1,6 @@
 //! Tests of ACL users and authentication.
 
+use kontiki_kv::command::scripts;
 use kontiki_types::ClusterVersion;
 
 use super::*;
@@ -48,10 +49,10 @@ fn a_change_holds_for_who_is_there_already() {
     come(&mut client, &users(1, &["ann on nopass +ping"]));
     client.send("PING");
     assert_eq!(client.output(), "+OK\r\n+PONG\r\n");
-    client.host.keep_users(users(2, &["ann on nopass +echo"]), false);
+    client.host.update_users(users(2, &["ann on nopass +echo"]), false);
     client.send("PING");
     assert!(client.output().starts_with("-NOPERM"));
-    client.host.keep_users(users(3, &[]), false);
+    client.host.update_users(users(3, &[]), false);
     client.send("ECHO x");
     assert!(client.output().starts_with("-NOAUTH") && client.connection.is_finished());
 }
@@ -69,9 +70,13 @@ fn who_gives_a_wrong_password_stays_who_it_was() {
 #[test]
 fn none_is_made_before_all_nodes_know_what_that_is() {
     let laggard = Laggard { level: ClusterVersion::FIRST, node: NodeId(2), is_silent: false };
-    let atlas = Arc::new(RoutingTable { laggard: Some(laggard), ..RoutingTable::default() });
+    let routing_table =
+        Arc::new(RoutingTable { laggard: Some(laggard), ..RoutingTable::default() });
     for command in ["ACL SETUSER ann on", "AUTH ann x"] {
-        let mut client = Client::with(Still { atlas: Arc::clone(&atlas), ..Still::default() });
+        let mut client = Client::with(FakeHost {
+            routing_table: Arc::clone(&routing_table),
+            ..FakeHost::default()
+        });
         client.send(command);
         assert!(client.output().starts_with('-'), "{command}");
         assert!(client.requests.is_empty());
@@ -93,7 +98,7 @@ fn exec_under(commands: &[&str], rules: &str) -> Client {
         client.send(command);
     }
     client.output();
-    client.host.keep_users(users(2, &[rules]), false);
+    client.host.update_users(users(2, &[rules]), false);
     client.send("EXEC");
     client
 }
@@ -133,7 +138,7 @@ fn a_queued_script_runs_under_the_rules_at_exec() {
     let rules = "ann on nopass +@all ~a";
     let commands = submitted(&mut exec_under(&["EVAL text 0"], rules));
     let script: &scripts::Eval = commands[0].data().expect("a script");
-    let user = commands::users::of_script(script.user.as_ref().expect("a user"));
+    let user = kontiki_kv::command::users::of_script(script.user.as_ref().expect("a user"));
     assert_eq!(user, **users(2, &[rules]).get(b"ann").expect("a user"));
 }
 
@@ -148,7 +153,7 @@ fn a_refused_exec_ends_the_transaction() {
         );
         assert_eq!(client.output(), expected);
         assert!(client.requests.is_empty() && !client.connection.is_in_transaction());
-        assert_eq!(client.connection.database, 0);
+        assert_eq!(client.connection.client.database(), 0);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Transactions: `MULTI`, and the gateway's side of two-phase commit across groups.
+//! Commands that span groups: two-phase commit, snapshot reads and scatter-gather.
 
 pub(crate) mod native;
 pub(crate) mod scatter_gather;

@@ -10,8 +10,8 @@ use kontiki_kv::{Reply, RequestId};
 use kontiki_types::{ClientId, Slot};
 
 use super::two_phase_commit::CrossGroupTxn;
-use crate::connection::route::is_whole_keyspace;
-use crate::connection::{CommandState, Connection, ConnectionLimits, error, parse_by};
+use crate::connection::args::{is_whole_keyspace, parse_with_seed};
+use crate::connection::{CommandState, Connection, ConnectionLimits, error};
 use crate::host::AsHost;
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, FIRST_GROUP, Failure, Request, Target};
@@ -34,7 +34,7 @@ pub fn native_command(
             "ERR only Redis clients can use this command; native clients have those on keys",
         ));
     }
-    let (command, routing) = (parse_by(choice, 0, args, host)?, host.routing_table());
+    let (command, routing) = (parse_with_seed(choice, 0, args, host)?, host.routing_table());
     if routing.is_sharded() && is_whole_keyspace(&command) {
         return Err(error(
             "ERR in a store of several groups only Redis clients can use this command",
@@ -96,9 +96,8 @@ impl StampedWrite {
         requests: &mut Vec<Request>,
     ) {
         let host = host.as_host();
-        let state = std::mem::replace(&mut self.state, CommandState::Ready(Reply::Nil));
-        self.state = match state {
-            CommandState::Joint(txn) => {
+        self.state = match self.state.take() {
+            CommandState::Txn(txn) => {
                 self.connection.on_txn_answer(txn, (0, ticket), answer, host, requests)
             }
             state => state,

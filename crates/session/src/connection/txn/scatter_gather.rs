@@ -13,11 +13,10 @@ use bytes::Bytes;
 use kontiki_kv::Reply;
 use kontiki_kv::command::keyspace::{DbSize, Flush, Keys, RandomKey, ScanRequest};
 use kontiki_kv::command::{Gather, Parsed, Read, ScanPosition, SlotRanges, Spread, Write};
-use kontiki_types::{GroupId, NodeId, Seq, Slot};
+use kontiki_types::{GroupId, NodeId, SLOTS, Seq, Slot};
 
+use super::two_phase_commit::ASKED_MAX;
 use crate::connection::pipeline::order::OrderScope;
-use crate::connection::route::first_led;
-use crate::connection::txn::two_phase_commit::ASKED_MAX;
 use crate::connection::{CommandState, Connection, error};
 use crate::host::Host;
 use crate::routing_table::RoutingTable;
@@ -74,7 +73,7 @@ struct Part {
 
 /// A scatter-gather command.
 #[derive(Debug)]
-pub(crate) struct Parts {
+pub(crate) struct ScatterGather {
     merge: Merge,
     parts: Vec<Part>,
     /// Parts with a request to send.
@@ -92,7 +91,7 @@ pub(crate) struct Parts {
     first_failure: Option<Bytes>,
 }
 
-impl Parts {
+impl ScatterGather {
     fn new(merge: Merge, is_write: bool, asks: Vec<(Parsed, Target, Vec<usize>)>) -> Self {
         let part = |(parsed, to, places)| Part {
             ask: Some((parsed, to)),
@@ -215,7 +214,7 @@ impl Parts {
     fn random(choice: u64, routing: &RoutingTable, only: Option<NodeId>) -> Self {
         let mut groups: VecDeque<GroupId> =
             groups_of(routing, only).into_keys().flatten().collect();
-        let slot = Slot::new((choice % u64::from(kontiki_types::SLOTS)) as u16);
+        let slot = Slot::new((choice % u64::from(SLOTS)) as u16);
         let first = slot.and_then(|slot| routing.owner(slot));
         if let Some(place) = groups.iter().position(|group| Some(*group) == first) {
             groups.rotate_left(place);
@@ -475,7 +474,7 @@ impl Connection {
     /// the ticket of the first part.
     pub(crate) fn submit_parts(
         &mut self,
-        mut parts: Box<Parts>,
+        mut parts: Box<ScatterGather>,
         first: u64,
         host: &dyn Host,
         requests: &mut Vec<Request>,
@@ -483,46 +482,48 @@ impl Connection {
         while let Some((place, command, to)) = parts.next() {
             let ask = match command {
                 Parsed::Read(read) => Ask::Read(read),
-                Parsed::Write(write) => match self.number(&write, home(&write, to), None, host) {
-                    Ok(write) => {
-                        parts.numbered(place, write.seq);
-                        Ask::Write(write)
+                Parsed::Write(write) => {
+                    match self.request_ids.assign(&write, home(&write, to), host) {
+                        Ok(write) => {
+                            parts.numbered(place, write.seq);
+                            Ask::Write(write)
+                        }
+                        Err(refusal) => {
+                            parts.answered(place);
+                            parts.on_reply(place, refusal, &host.routing_table());
+                            continue;
+                        }
                     }
-                    Err(refusal) => {
-                        parts.answered(place);
-                        parts.on_reply(place, refusal, &host.routing_table());
-                        continue;
-                    }
-                },
+                }
             };
             requests.push(Request { ticket: first + place as u64, to, ask });
         }
         if !parts.is_done() {
-            return CommandState::Gathering(parts);
+            return CommandState::ScatterGather(parts);
         }
         if parts.is_write() {
-            self.traffic.write_ends(OrderScope::Wide);
+            self.in_flight.end_write(OrderScope::Wide);
         } else {
-            self.traffic.read_ends(OrderScope::Wide);
+            self.in_flight.end_read(OrderScope::Wide);
         }
         let watched = parts.watched().cloned();
         let reply = parts.finish();
         if let Some(keys) = watched {
-            return CommandState::Ready(self.watch_answered(&keys, reply));
+            return CommandState::Ready(self.on_watch_reply(&keys, reply));
         }
-        CommandState::Ready(self.limited(reply))
+        CommandState::Ready(self.queue.limit_size(reply))
     }
 
-    pub(crate) fn part_answered(
+    pub(crate) fn on_part_answer(
         &mut self,
-        parts: &mut Parts,
+        parts: &mut ScatterGather,
         place: usize,
         answer: Answer,
         host: &dyn Host,
     ) {
         let Some(seq) = parts.answered(place) else { return };
         if let Some(seq) = seq {
-            self.sequence.answered(seq);
+            self.request_ids.complete(seq);
         }
         match answer {
             Answer::Reply(reply) => parts.on_reply(place, reply, &host.routing_table()),
@@ -534,6 +535,12 @@ impl Connection {
 /// Returns the slot that stores the completion record of a write to `to`.
 fn home(write: &Write, to: Target) -> Slot {
     if let Target::Slot(slot) = to { slot } else { write.home_slot() }
+}
+
+/// Returns the first slot at or after `from` whose group is led by `node`.
+fn first_led(routing: &RoutingTable, node: NodeId, from: Slot) -> Option<Slot> {
+    let mut slots = (from.get()..SLOTS).filter_map(Slot::new);
+    slots.find(|slot| routing.owner(*slot).and_then(|group| routing.leader(group)) == Some(node))
 }
 
 /// Returns the slots of each group, or only of those led by `only`. Unowned slots are listed under

@@ -16,7 +16,7 @@ use crate::types::{Failure, Request, Target};
 #[derive(Debug)]
 pub(crate) struct Script {
     pub(crate) write: Write,
-    pub(crate) reach: OrderScope,
+    pub(crate) scope: OrderScope,
     pub(crate) seq: Seq,
 }
 
@@ -31,7 +31,7 @@ impl Connection {
     /// Handles a script's reply. If keys or scripts were missing, reruns it with them, unless later
     /// commands have been submitted, which must not take effect before it. `is_last` means that no
     /// later command was accepted.
-    pub(crate) fn script_answered(
+    pub(crate) fn on_script_reply(
         &mut self,
         script: Script,
         is_last: bool,
@@ -42,7 +42,7 @@ impl Connection {
     ) -> CommandState {
         match Lacked::read(&reply) {
             None => CommandState::Ready(reply),
-            Some(lacked) if is_last && self.traffic.is_idle() => {
+            Some(lacked) if is_last && self.in_flight.is_idle() => {
                 let txn = Box::new(CrossGroupTxn::of_write(script.write));
                 self.rerun_script(txn, (ticket, lacked), host, requests)
             }

@@ -19,10 +19,10 @@ use kontiki_kv::{OffloadedRead, Reply, TransferredValue, Values};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{LogTime, Seq, Slot};
 
+use super::scatter_gather::PARTS_MAX;
 use super::two_phase_commit::CrossGroupTxn;
 use crate::connection::pipeline::order::OrderScope;
-use crate::connection::txn::scatter_gather::PARTS_MAX;
-use crate::connection::{CommandState, Connection, error, reply_of};
+use crate::connection::{CommandState, Connection, error, into_reply};
 use crate::host::Host;
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, Ask, Failure, Request, Target};
@@ -172,7 +172,7 @@ impl SnapshotRead {
                 self.is_by_slot = true;
                 return ReadStep::Again;
             }
-            answer => reply_of(answer),
+            answer => into_reply(answer),
         };
         let is_new = match (reply, &share.versions) {
             (Reply::Array(versions), Some(before)) if versions.len() == before.len() => {
@@ -352,7 +352,7 @@ impl Connection {
     ) -> CommandState {
         (snapshot.sent, snapshot.left) = (0, snapshot.shares.len());
         requests.extend((0..PARTS_MAX).map_while(|_| snapshot.ask(first)));
-        CommandState::Moment(snapshot)
+        CommandState::SnapshotRead(snapshot)
     }
 
     /// Handles the answer to the request at ticket offset `place`.
@@ -366,13 +366,13 @@ impl Connection {
     ) -> CommandState {
         // Ignore late answers from earlier rounds.
         let Some(place) = place.checked_sub(snapshot.asked) else {
-            return CommandState::Moment(snapshot);
+            return CommandState::SnapshotRead(snapshot);
         };
         let asked = snapshot.asked + snapshot.shares.len() as u64;
         match snapshot.accept(place as usize, answer, host.log_time()) {
             ReadStep::Wait => {
                 requests.extend(snapshot.ask(first));
-                CommandState::Moment(snapshot)
+                CommandState::SnapshotRead(snapshot)
             }
             ReadStep::Compare => {
                 snapshot.asked = asked;
@@ -386,16 +386,16 @@ impl Connection {
                         self.start_snapshot_round(snapshot, first, requests)
                     }
                     None => {
-                        self.traffic.read_ends(OrderScope::Wide);
+                        self.in_flight.end_read(OrderScope::Wide);
                         // Fall back to locking the keys.
-                        self.traffic.write_begins(OrderScope::Wide, Seq(0));
+                        self.in_flight.begin_write(OrderScope::Wide, Seq(0));
                         self.begin_txn_at(Box::new(snapshot.held()), (first, asked), host, requests)
                     }
                 }
             }
             ReadStep::Done(reply) => {
-                self.traffic.read_ends(OrderScope::Wide);
-                CommandState::Ready(self.limited(reply))
+                self.in_flight.end_read(OrderScope::Wide);
+                CommandState::Ready(self.queue.limit_size(reply))
             }
         }
     }

@@ -28,12 +28,13 @@ use kontiki_kv::{
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{GroupId, Instant, LogTime, Seq, Slot};
 
+use crate::connection::cluster::CROSS_SLOT;
 use crate::connection::pipeline::logged_reads::as_write;
 use crate::connection::pipeline::order::OrderScope;
-use crate::connection::route::CROSS_SLOT;
-use crate::connection::{CommandState, Connection, error, reply_of};
+use crate::connection::pipeline::request_ids::retry_deadline;
+use crate::connection::{CommandState, Connection, error, into_reply};
 use crate::host::{CrossSlot, Host};
-use crate::types::{Answer, Ask, Failure, RETENTION_MILLIS, Request, Target};
+use crate::types::{Answer, Ask, Failure, Request, Target};
 
 /// Tickets reserved per transaction, since each request needs its own.
 pub(crate) const TICKETS: u64 = 1 << 20;
@@ -210,10 +211,10 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        self.traffic.write_begins(OrderScope::Wide, Seq(0));
+        self.in_flight.begin_write(OrderScope::Wide, Seq(0));
         txn.until = self.clock() + RETRY_TIMEOUT;
         let next = self.begin_attempt(&mut txn, host);
-        self.advance_txn(txn, self.next_ticket, next, requests)
+        self.advance_txn(txn, self.queue.next_ticket(), next, requests)
     }
 
     /// Starts a transaction for a snapshot read that has used `asked` tickets from `first` on. The
@@ -239,8 +240,8 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        self.next_ticket = ticket + TICKETS;
-        self.traffic.write_begins(OrderScope::Wide, Seq(0));
+        self.queue.set_next_ticket(ticket + TICKETS);
+        self.in_flight.begin_write(OrderScope::Wide, Seq(0));
         txn.until = self.clock() + RETRY_TIMEOUT;
         let next = self.begin_with(&mut txn, lacked, host);
         self.advance_txn(txn, ticket, next, requests)
@@ -256,7 +257,7 @@ impl Connection {
         requests: &mut Vec<Request>,
     ) -> CommandState {
         if place != txn.place {
-            return CommandState::Joint(txn);
+            return CommandState::Txn(txn);
         }
         let seq = txn.seq.take();
         if let Some(seq) = seq {
@@ -271,7 +272,7 @@ impl Connection {
             if is_resolvable && txn.stage.may_commit() {
                 return self.withdraw(txn, seq, first, host, requests);
             }
-            self.sequence.answered(seq);
+            self.request_ids.complete(seq);
         }
         let next = match std::mem::replace(&mut txn.stage, Stage::Alone) {
             Stage::Seeking(left) => match answer {
@@ -284,7 +285,7 @@ impl Connection {
                     txn.has_libraries = true;
                     self.begin_attempt(&mut txn, host)
                 }
-                answer => TxnAction::Done(reply_of(answer)),
+                answer => TxnAction::Done(into_reply(answer)),
             },
             Stage::Finding(sum, others) => match answer {
                 Answer::Reply(Reply::Bulk(text)) => {
@@ -292,11 +293,11 @@ impl Connection {
                     self.find_scripts(&mut txn, host)
                 }
                 Answer::Reply(Reply::Nil) => self.find_script(&mut txn, sum, others, host),
-                answer => TxnAction::Done(reply_of(answer)),
+                answer => TxnAction::Done(into_reply(answer)),
             },
-            Stage::Alone => self.on_reply(&mut txn, reply_of(answer), host),
+            Stage::Alone => self.on_reply(&mut txn, into_reply(answer), host),
             Stage::Withdrawing(id, attempt) => {
-                self.sequence.answered(id.seq);
+                self.request_ids.complete(id.seq);
                 match (answer, attempt) {
                     (Answer::Reply(Reply::Integer(WITHDRAWN)), Some(attempt)) => {
                         self.release(&mut txn, attempt, AfterUnlock::Again, host)
@@ -333,10 +334,10 @@ impl Connection {
                     txn.seq = Some(write.seq);
                 }
                 requests.push(Request { ticket: first + txn.place, to, ask });
-                CommandState::Joint(txn)
+                CommandState::Txn(txn)
             }
             TxnAction::Done(reply) => {
-                self.traffic.write_ends(OrderScope::Wide);
+                self.in_flight.end_write(OrderScope::Wide);
                 CommandState::Ready(match reply {
                     Reply::Array(mut replies) if txn.is_read && replies.len() == 1 => {
                         replies.pop().unwrap_or(Reply::Nil)
@@ -362,11 +363,11 @@ impl Connection {
             Stage::Deciding(attempt) => Some(attempt),
             _ => None,
         };
-        let id = TxnId { client: self.client, seq };
+        let id = TxnId { client: self.request_ids.client(), seq };
         // This deadline is later than the write's.
-        let deadline = LogTime(host.log_time().0.saturating_add(RETENTION_MILLIS));
+        let deadline = retry_deadline(host);
         let step = TxnStep::Withdraw { id, home, deadline };
-        let next = match self.number(&step_of(step), home, None, host) {
+        let next = match self.request_ids.assign(&step_of(step), home, host) {
             Ok(write) => {
                 txn.stage = Stage::Withdrawing(id, attempt);
                 TxnAction::Ask(Target::Slot(home), Ask::Write(write))
@@ -479,7 +480,7 @@ impl Connection {
                 None => return self.seek(txn, vec![key.clone()], host),
             }
         }
-        self.written.extend(groups.keys());
+        self.cluster.record_writes(groups.keys().copied());
         // The highest-numbered group is the coordinator.
         let Some((group, own)) = groups.pop_last() else {
             let home = home_of(&txn.write);
@@ -492,8 +493,8 @@ impl Connection {
             let to = if is_one { Target::Slot(home) } else { Target::Group(group) };
             return self.submit_to_one_group(txn, home, to, host);
         }
-        let id = TxnId { client: self.client, seq: self.sequence.next() };
-        let deadline = LogTime(host.log_time().0.saturating_add(RETENTION_MILLIS));
+        let id = TxnId { client: self.request_ids.client(), seq: self.request_ids.next_seq() };
+        let deadline = retry_deadline(host);
         let left = groups.into_iter().rev().collect();
         let (holders, values) = (Vec::new(), Vec::new());
         let attempt = Attempt { id, deadline, home, group, own, left, holders, values };
@@ -513,7 +514,7 @@ impl Connection {
             return TxnAction::Done(error(Failure::NotHere.line()));
         }
         (txn.stage, txn.home) = (Stage::Alone, home);
-        match self.number(&txn.write, home, None, host) {
+        match self.request_ids.assign(&txn.write, home, host) {
             Ok(write) => TxnAction::Ask(to, Ask::Write(write)),
             Err(refusal) => TxnAction::Done(refusal),
         }
@@ -537,7 +538,7 @@ impl Connection {
                 true => TxnStep::Rehearse(decision),
                 false => TxnStep::Decide(decision),
             };
-            return match self.numbered(&step_of(step), id.seq, deadline, home) {
+            return match self.request_ids.assign_reserved(&step_of(step), id.seq, deadline, home) {
                 Ok(write) => {
                     let to = Target::Group(attempt.group);
                     txn.stage = Stage::Deciding(attempt);
@@ -570,7 +571,7 @@ impl Connection {
             Ok(Parsed::Read(_)) => return TxnAction::Done(Reply::Nil),
             Err(refusal) => return self.give_up(txn, attempt, AfterUnlock::Answer(refusal), host),
         };
-        match self.number(&step, slot, None, host) {
+        match self.request_ids.assign(&step, slot, host) {
             Ok(write) => {
                 attempt.holders.push((group, keys));
                 txn.stage = Stage::Holding(attempt);
@@ -646,9 +647,9 @@ impl Connection {
                 | Failure::TooLarge),
             ) => self.release(txn, attempt, AfterUnlock::Answer(error(failure.line())), host),
             answer @ Answer::Failed(_) if injected(InjectedBug::ReleasedInDoubt) => {
-                self.release(txn, attempt, AfterUnlock::Answer(reply_of(answer)), host)
+                self.release(txn, attempt, AfterUnlock::Answer(into_reply(answer)), host)
             }
-            answer => self.on_reply(txn, reply_of(answer), host),
+            answer => self.on_reply(txn, into_reply(answer), host),
         }
     }
 
@@ -660,7 +661,7 @@ impl Connection {
         then: AfterUnlock,
         host: &dyn Host,
     ) -> TxnAction {
-        self.sequence.answered(attempt.id.seq);
+        self.request_ids.complete(attempt.id.seq);
         self.release(txn, attempt, then, host)
     }
 
@@ -681,7 +682,7 @@ impl Connection {
         let slot = keys.first().map(|key| Slot::of(key)).unwrap_or_default();
         let keys = keys.into_iter().map(|key| (key, None)).collect();
         let step = TxnStep::Release { id: attempt.id, keys, record: None };
-        match self.number(&step_of(step), slot, None, host) {
+        match self.request_ids.assign(&step_of(step), slot, host) {
             Ok(write) => {
                 txn.stage = Stage::Releasing(attempt, then);
                 TxnAction::Ask(Target::Group(group), Ask::Write(write))

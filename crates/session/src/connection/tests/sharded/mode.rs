@@ -2,12 +2,12 @@
 
 use super::*;
 
-fn with_cluster_ports() -> Still {
-    let mut atlas = atlas([1, 2, 3]);
-    for (info, _) in atlas.nodes.values_mut().filter(|(info, _)| info.id != NodeId(2)) {
+fn with_cluster_ports() -> FakeHost {
+    let mut routing_table = routing_table([1, 2, 3]);
+    for (info, _) in routing_table.nodes.values_mut().filter(|(info, _)| info.id != NodeId(2)) {
         info.resp_cluster = format!("10.0.0.{}:7160", info.id.0);
     }
-    Still { atlas: Arc::new(atlas), ..Still::default() }
+    FakeHost { routing_table: Arc::new(routing_table), ..FakeHost::default() }
 }
 
 /// Returns how many groups a `DBSIZE` asks, and the mode that `HELLO` reports.
@@ -56,7 +56,7 @@ fn data_connections_on_the_cluster_port_are_not_redirected() {
 
 #[test]
 fn standalone_mode_refuses_cluster_commands() {
-    let mut client = Client::with(Still { redis_mode: RedisMode::Standalone, ..host() });
+    let mut client = Client::with(FakeHost { redis_mode: RedisMode::Standalone, ..host() });
     let refusal = "-ERR This instance has cluster support disabled\r\n";
     for command in ["CLUSTER SLOTS", "CLUSTER INFO", "CLUSTER HELP", "READONLY", "ASKING"] {
         assert_eq!(client.reply(command), refusal, "{command}");
@@ -69,7 +69,7 @@ fn standalone_mode_refuses_cluster_commands() {
 
 #[test]
 fn cluster_mode_treats_every_connection_as_a_cluster_client() {
-    let mut client = Client::with(Still { redis_mode: RedisMode::Cluster, ..host() });
+    let mut client = Client::with(FakeHost { redis_mode: RedisMode::Cluster, ..host() });
     assert_eq!(client.reply("SET a 1"), "-MOVED 15495 10.0.0.3:7000\r\n");
     assert_eq!(scope(client), (1, "cluster"));
 }

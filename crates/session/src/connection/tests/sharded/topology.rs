@@ -5,7 +5,7 @@ use kontiki_kv::command::scripts::Lacked;
 use super::*;
 
 fn just_started() -> Client {
-    Client::with(Still { lacks_topology: true, ..Still::default() })
+    Client::with(FakeHost { lacks_topology: true, ..FakeHost::default() })
 }
 
 fn tick(client: &mut Client) {
@@ -39,7 +39,7 @@ fn a_transaction_fails_as_a_whole_when_the_wait_times_out() {
     client.reply("MULTI");
     assert_eq!(client.reply("SET a 1"), "+QUEUED\r\n");
     assert_eq!(client.reply("EXEC"), "");
-    client.host.now = client.connection.deadline().expect("it waits");
+    client.host.now = client.connection.deadline().expect("a deadline");
     tick(&mut client);
     assert!(client.output().starts_with("-CLUSTERDOWN "));
     assert!(!client.connection.is_in_transaction() && client.asks().is_empty());
@@ -47,7 +47,7 @@ fn a_transaction_fails_as_a_whole_when_the_wait_times_out() {
 
 #[test]
 fn a_script_that_is_overtaken_by_sharding_may_be_retried() {
-    let mut client = Client::with(Still::default());
+    let mut client = Client::with(FakeHost::default());
     client.send("EVAL return 2 a b");
     let (ticket, ..) = client.one_ask();
     client.answer(ticket, Lacked { keys: ["b".into()].into(), ..Lacked::default() }.reply());

@@ -6,7 +6,7 @@ use kontiki_types::Instant;
 
 use super::*;
 use crate::connection::StampedWrite;
-use crate::connection::route::CROSS_SLOT;
+use crate::connection::cluster::CROSS_SLOT;
 
 impl Client {
     /// Returns the only pending request, which must be a 2PC step.
@@ -20,7 +20,7 @@ impl Client {
     /// Completes the prepare of `b`, and returns the commit request.
     fn hold(&mut self) -> Decision {
         let (ticket, to, step) = self.step();
-        assert_eq!(to, Target::Slot(slot(B)), "groups are asked in their order");
+        assert_eq!(to, Target::Slot(slot(B)), "groups are prepared in ascending order");
         assert!(matches!(step, TxnStep::Hold { keys, .. } if keys == ["b"]));
         let form = Bytes::from_static(b"old");
         let value = TransferredValue { kind: Kind::String, form, expires: None, version: 1 };
@@ -65,10 +65,10 @@ fn the_last_group_decides_with_the_values_of_the_others() {
         let decision = client.hold();
         assert_eq!((&decision.own[..], decision.home), (&[Bytes::from("a")][..], slot(A)));
         assert_eq!(decision.held[0].0, "b");
-        assert!(!client.send("PING"), "{command}: nothing passes it");
+        assert!(!client.send("PING"), "{command}: nothing overtakes it");
         client.answer(2, Reply::Ok);
         assert_eq!(client.output(), "+OK\r\n", "{command}");
-        assert!(client.requests.is_empty(), "the home tells the others");
+        assert!(client.requests.is_empty(), "the coordinator notifies the participants");
     }
 }
 
@@ -253,13 +253,13 @@ fn a_script_gets_no_key_of_another_slot_if_the_setting_forbids_it() {
 }
 
 /// Starts a native client's transaction on `a` and `b`. Also returns its first request.
-fn stamped(host: &Still) -> (StampedWrite, Request) {
+fn stamped(host: &FakeHost) -> (StampedWrite, Request) {
     let commands = ["SET b 1", "SET a 1"].map(|line| {
         let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
-        commands::parse(&words, 0).expect("a command")
+        kontiki_kv::command::parse(&words, 0).expect("a command")
     });
     let write = Write::Transaction { compare: Vec::new(), commands: commands.into() };
-    assert_eq!(StampedWrite::target(&write, &host.atlas), None);
+    assert_eq!(StampedWrite::target(&write, &host.routing_table), None);
     let client = ClientId { incarnation: Incarnation(5), boot: 1, connection: 1 };
     let (seq, deadline, digest) = (Seq(3), LogTime(1 << 40), 9);
     let stamp = Stamp { client, seq, low: seq, deadline, slot: slot(B), digest };
@@ -278,7 +278,7 @@ fn a_stamped_transaction_that_was_carried_out_gets_its_reply() {
     let known = Answer::Reply(Reply::Array(vec![reply.clone()]));
     write.answer(request.ticket, known, &host, &mut requests);
     assert!(matches!(write.result(), Some(Answer::Reply(found)) if found == reply));
-    assert!(requests.is_empty(), "nothing is held");
+    assert!(requests.is_empty(), "no locks are left");
 }
 
 #[test]

@@ -1,0 +1,183 @@
+//! Command dispatch: validation, and the choice between local execution and a request.
+
+use bytes::Bytes;
+use kontiki_kv::Reply;
+use kontiki_kv::command::{self, Parsed, unknown, wrong_arity};
+use kontiki_kv::table::{self, Entry, Flag};
+
+use super::args::{parse_command, unknown_subcommand};
+use super::cluster::slot_map;
+use super::redis::cluster::is_reconfiguration;
+use super::redis::monitor::accesses_keys;
+use super::{CommandState, Connection, Step, error};
+use crate::host::Host;
+use crate::types::Request;
+
+impl Connection {
+    /// Dispatches a newly read command, unless it must wait for a pause to end.
+    pub(crate) fn on_command(
+        &mut self,
+        args: &[Bytes],
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
+        assert!(self.accepts(), "command received while the connection accepts none");
+        if args.is_empty() {
+            return;
+        }
+        match self.pause_deadline(args, host) {
+            Some(until) => self.pause_command(args, until, host, requests),
+            None => self.dispatch(args, host, requests),
+        }
+    }
+
+    /// Executes a command, or queues it behind earlier ones.
+    pub(crate) fn dispatch(
+        &mut self,
+        args: &[Bytes],
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
+        self.accounting.begin(args);
+        let step = self.interpret(args, host);
+        if host.is_monitored() {
+            self.feed_monitors(args, &step, host);
+        }
+        self.account_queued(&step, args);
+        if !self.multi.is_open() {
+            self.tracking.finish_command(&args[0]);
+        }
+        if !matches!(step, Step::Hold(_)) {
+            self.accounting.end_local(host);
+        }
+        let silent = self.queue.reply_mode_mut().finish_command();
+        match step {
+            Step::Silent => {
+                let record = self.accounting.take();
+                self.report(&record, None, host);
+            }
+            Step::Reply(reply) => self.enqueue(CommandState::Ready(reply), silent),
+            Step::Deferred(action) => self.enqueue(CommandState::Deferred(action), silent),
+            Step::SlotMap(kind) => {
+                let local = (host.node_id(), self.cluster.port());
+                let bytes =
+                    slot_map::encoded(kind, &host.routing_table(), local, self.client.protocol());
+                self.enqueue(CommandState::Encoded(bytes), silent);
+            }
+            Step::Hold(command) => {
+                self.queue.hold(command, silent);
+                self.submit_held(host, requests);
+            }
+        }
+        self.flush(Some(host));
+    }
+
+    /// Validates a command, and either executes it locally or decides how to submit it.
+    fn interpret(&mut self, args: &[Bytes], host: &dyn Host) -> Step {
+        let Some(entry) = self.accounting.command() else { return self.reject(unknown(args)) };
+        let name = entry.command();
+        // The lookup resolved to the container command, so the subcommand is unknown.
+        if args.len() > 1 && !entry.subcommands.is_empty() && !is_reconfiguration(name, &args[1]) {
+            self.accounting.mark_unknown();
+            return self.reject(unknown_subcommand(&args[1], &name.to_ascii_uppercase()));
+        }
+        if !entry.accepts(args.len()) {
+            if name == "exec" {
+                return self.abort_exec(&wrong_arity(name));
+            }
+            return self.reject(wrong_arity(entry.name));
+        }
+        self.client.description_mut().last_command = entry.name;
+        if !self.client.is_authenticated() && !entry.is(Flag::NoAuth) {
+            return self.reject(error("NOAUTH Authentication required."));
+        }
+        if let Some(refusal) = self.subscriber.check_command(entry, self.client.protocol()) {
+            return self.reject(refusal);
+        }
+        if self.client.description().is_monitor && accesses_keys(entry) {
+            return self.reject(error("ERR Replica can't interact with the keyspace"));
+        }
+        if let Err(refusal) = table::check_local_limits(entry, args) {
+            return self.reject(refusal);
+        }
+        if let Some(refusal) = self.client.check_acl(entry, args, self.multi.acl_context(), host) {
+            return self.reject(refusal);
+        }
+        if let Some(failure) = self.topology_timeout(entry, host) {
+            return Step::Reply(failure);
+        }
+        if self.multi.is_open() {
+            if entry.is(Flag::NoMulti) {
+                return self.reject(error("ERR Command not allowed inside a transaction"));
+            }
+            return self.interpret_in_multi(name, args, host);
+        }
+        match name {
+            "multi" => {
+                self.multi.begin();
+                self.client.description_mut().queued = 0;
+                Step::Reply(Reply::Ok)
+            }
+            "exec" => Step::Reply(error("ERR EXEC without MULTI")),
+            "discard" => Step::Reply(error("ERR DISCARD without MULTI")),
+            "watch" => self.route_watch(&args[1..], host),
+            "unwatch" => {
+                self.multi.unwatch();
+                Step::Reply(Reply::Ok)
+            }
+            _ if entry.is_local() => self.execute_local(name, args, host),
+            _ => match parse_command(self.client.database(), args, host) {
+                Ok(command) => {
+                    let command = self.client.attach_rules(command);
+                    self.tracking.collect_keys(std::iter::once(&command));
+                    self.route_parsed(entry, command, args, host)
+                }
+                Err(reply) => Step::Reply(reply),
+            },
+        }
+    }
+
+    fn route_parsed(
+        &mut self,
+        entry: &Entry,
+        command: Parsed,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> Step {
+        if !entry.is(Flag::Blocking) {
+            return self.route(command, host);
+        }
+        match command::blocking(&table::kept_in(self.client.database(), entry, args), host.random())
+        {
+            Ok(Some(blocking)) => self.route_blocking(blocking, host),
+            Ok(None) => self.route(command, host),
+            Err(reply) => Step::Reply(reply),
+        }
+    }
+
+    /// Rejects an invalid command. Inside `MULTI`, this also makes `EXEC` fail.
+    pub(crate) fn reject(&mut self, reply: Reply) -> Step {
+        self.accounting.mark_rejected();
+        if self.multi.is_open() {
+            if self.accounting.is_exec() {
+                return self.abort_exec(&reply);
+            }
+            self.multi.abort();
+        }
+        Step::Reply(reply)
+    }
+
+    /// Tracks the commands queued by `MULTI`, which are counted only when they execute.
+    fn account_queued(&mut self, step: &Step, args: &[Bytes]) {
+        let description = self.client.description_mut();
+        if self.multi.is_open() {
+            if matches!(step, Step::Reply(Reply::Simple("QUEUED"))) {
+                self.accounting.defer_to_exec();
+                description.queued_bytes += args.iter().map(Bytes::len).sum::<usize>();
+            }
+        } else if description.queued_bytes > 0 {
+            description.queued_bytes = 0;
+            self.accounting.end_transaction();
+        }
+    }
+}

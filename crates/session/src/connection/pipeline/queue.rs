@@ -1,0 +1,196 @@
+//! The reply queue, which writes replies in command order and bounds the pipeline's depth.
+//!
+//! Invariants
+//! - At most one command is held back, and no other is accepted meanwhile. Commands are therefore
+//!   submitted in the order sent.
+//! - `items` has one item per accepted command whose reply has not been written, except the held
+//!   one. Tickets ascend without gaps: an item has one ticket, or one for each part of its command.
+
+use std::collections::VecDeque;
+
+use bytes::BytesMut;
+use kontiki_kv::Reply;
+
+use super::encode;
+use super::reply_mode::ReplyMode;
+use super::reply_size::{reply_bytes, reply_too_large};
+use crate::connection::{CommandState, HeldCommand, QueueItem};
+
+/// Budget for the estimated replies of a connection's unanswered commands. It keeps few requests in
+/// flight for a client that fetches large values without reading them.
+const REPLY_BUDGET_BYTES: usize = 32 << 20;
+
+/// Initial estimate of the reply size, which allows 64 commands in flight.
+const REPLY_BYTES_INITIAL: usize = REPLY_BUDGET_BYTES / 64;
+
+/// A connection's unanswered commands, and its output buffer.
+#[derive(Debug)]
+pub(crate) struct ReplyQueue {
+    items: VecDeque<QueueItem>,
+    /// Total weight of the items.
+    weight: u64,
+    /// The next command's first ticket.
+    next_ticket: u64,
+    /// The held-back command, and whether its reply is suppressed.
+    held: Option<(HeldCommand, bool)>,
+    reply_mode: ReplyMode,
+    output: BytesMut,
+    /// A decaying maximum of recent reply sizes. Never 0.
+    reply_bytes_estimate: usize,
+    /// Size above which a locally assembled reply is replaced by an error.
+    reply_bytes_max: usize,
+}
+
+impl Default for ReplyQueue {
+    fn default() -> Self {
+        Self {
+            items: VecDeque::new(),
+            weight: 0,
+            next_ticket: 0,
+            held: None,
+            reply_mode: ReplyMode::default(),
+            output: BytesMut::new(),
+            reply_bytes_estimate: REPLY_BYTES_INITIAL,
+            reply_bytes_max: usize::MAX,
+        }
+    }
+}
+
+impl ReplyQueue {
+    /// Returns whether another command may be accepted, given the pipeline limit.
+    pub(crate) fn can_accept(&self, pipeline_max: usize) -> bool {
+        self.held.is_none()
+            && !self.back().is_some_and(|item| item.state.stalls_connection())
+            && !self.reply_mode.has_pending_switches()
+            && self.weight < pipeline_max as u64
+            && self.items.len() < (REPLY_BUDGET_BYTES / self.reply_bytes_estimate).max(1)
+    }
+
+    /// Returns whether every command is blocked with no attempt in flight.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.held.is_none() && self.items.iter().all(|item| item.state.is_idle())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(crate) fn front(&self) -> Option<&QueueItem> {
+        self.items.front()
+    }
+
+    pub(crate) fn front_mut(&mut self) -> Option<&mut QueueItem> {
+        self.items.front_mut()
+    }
+
+    pub(crate) fn back(&self) -> Option<&QueueItem> {
+        self.items.back()
+    }
+
+    pub(crate) fn back_mut(&mut self) -> Option<&mut QueueItem> {
+        self.items.back_mut()
+    }
+
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut QueueItem> {
+        self.items.get_mut(index)
+    }
+
+    /// Returns the item whose ticket range contains `ticket`, with its index.
+    pub(crate) fn find_mut(&mut self, ticket: u64) -> Option<(usize, &mut QueueItem)> {
+        let index = self.items.partition_point(|item| item.ticket <= ticket).checked_sub(1)?;
+        Some((index, self.items.get_mut(index)?))
+    }
+
+    /// Appends an item that takes `tickets` tickets.
+    pub(crate) fn push(&mut self, item: QueueItem, tickets: u64) {
+        self.next_ticket += tickets;
+        self.weight += item.weight;
+        self.items.push_back(item);
+    }
+
+    pub(crate) fn next_ticket(&self) -> u64 {
+        self.next_ticket
+    }
+
+    /// Extends the last command's ticket range by one ticket, and returns it.
+    pub(crate) fn take_ticket(&mut self) -> u64 {
+        self.next_ticket += 1;
+        self.next_ticket - 1
+    }
+
+    /// Ends the last command's ticket range before `ticket`.
+    pub(crate) fn set_next_ticket(&mut self, ticket: u64) {
+        self.next_ticket = ticket;
+    }
+
+    /// Holds a command back. `silent` is whether its reply is suppressed.
+    pub(crate) fn hold(&mut self, command: HeldCommand, silent: bool) {
+        self.held = Some((command, silent));
+    }
+
+    pub(crate) fn held(&self) -> Option<&HeldCommand> {
+        self.held.as_ref().map(|(command, _)| command)
+    }
+
+    pub(crate) fn take_held(&mut self) -> Option<(HeldCommand, bool)> {
+        self.held.take()
+    }
+
+    pub(crate) fn reply_mode_mut(&mut self) -> &mut ReplyMode {
+        &mut self.reply_mode
+    }
+
+    pub(crate) fn output(&mut self) -> &mut BytesMut {
+        &mut self.output
+    }
+
+    /// Returns the reply of the last accepted command, if it is ready and next to be written.
+    pub(crate) fn final_reply(&self) -> Option<&Reply> {
+        match &self.front()?.state {
+            CommandState::Ready(reply) if self.is_front_last() => Some(reply),
+            _ => None,
+        }
+    }
+
+    fn is_front_last(&self) -> bool {
+        self.held.is_none() && self.items.len() == 1
+    }
+
+    /// Writes the first item's reply to the output and removes the item, if the reply is ready.
+    pub(crate) fn write_next(&mut self) -> Option<QueueItem> {
+        let QueueItem { state, protocol, silent, .. } = self.items.front()?;
+        let start = self.output.len();
+        match state {
+            // An `EXEC` that contains `CLIENT REPLY` is always the last accepted command.
+            CommandState::Ready(reply)
+                if self.reply_mode.has_pending_switches() && self.is_front_last() =>
+            {
+                self.reply_mode.write_exec_reply(reply, *protocol, &mut self.output);
+            }
+            CommandState::Ready(_) | CommandState::Encoded(_) if *silent => {}
+            CommandState::Ready(reply) => encode::reply(reply, *protocol, &mut self.output),
+            CommandState::Encoded(bytes) => self.output.extend_from_slice(bytes),
+            _ => return None,
+        }
+        let bytes = (self.output.len() - start).min(REPLY_BUDGET_BYTES);
+        self.reply_bytes_estimate = bytes.max(self.reply_bytes_estimate / 8 * 7).max(1);
+        self.weight -= self.items.front()?.weight;
+        self.items.pop_front()
+    }
+
+    pub(crate) fn set_reply_bytes_max(&mut self, bytes_max: usize) {
+        self.reply_bytes_max = bytes_max;
+    }
+
+    /// Returns a locally assembled reply, or an error if it is too large.
+    pub(crate) fn limit_size(&self, reply: Reply) -> Reply {
+        match reply_bytes(&reply) {
+            bytes if bytes > self.reply_bytes_max => reply_too_large(bytes, self.reply_bytes_max),
+            _ => reply,
+        }
+    }
+}

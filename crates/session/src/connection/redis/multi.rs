@@ -1,0 +1,201 @@
+//! The commands inside a transaction: queueing, `EXEC` and `DISCARD`.
+
+use bytes::Bytes;
+use kontiki_kv::Reply;
+use kontiki_kv::command::{Parsed, Read};
+use kontiki_kv::table::{self, Flag};
+
+use crate::connection::args::parse_command;
+use crate::connection::cluster::slot_map;
+use crate::connection::multi::LocalCommand;
+use crate::connection::pipeline::reply_mode::ReplySwitch;
+use crate::connection::pubsub::deferred::DeferredAction;
+use crate::connection::{Connection, HeldCommand, Step, error};
+use crate::host::Host;
+use crate::types::Failure;
+
+impl Connection {
+    /// Handles a command inside `MULTI`.
+    pub(crate) fn interpret_in_multi(
+        &mut self,
+        name: &'static str,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> Step {
+        match name {
+            "exec" => self.exec(host),
+            "discard" => {
+                self.discard_transaction();
+                Step::Reply(Reply::Ok)
+            }
+            "multi" => Step::Reply(error("ERR MULTI calls can not be nested")),
+            "watch" => Step::Reply(error("ERR WATCH inside MULTI is not allowed")),
+            // As in Redis, these execute immediately, since they affect only the connection.
+            "quit" | "reset" => self.execute_local(name, args, host),
+            _ => self.queue_command(name, args, host),
+        }
+    }
+
+    /// Queues a command. As in Redis, only its name and arity are checked here; an invalid argument
+    /// fails that one command at `EXEC`.
+    fn queue_command(&mut self, name: &'static str, args: &[Bytes], host: &dyn Host) -> Step {
+        let entry = match table::resolve(args) {
+            Ok(entry) => entry,
+            Err(reply) => return self.reject(reply),
+        };
+        // The `EXEC` reply would have more elements than commands, with pushes among them.
+        if name.ends_with("subscribe") {
+            return self.reject(error("ERR Command not allowed inside a transaction"));
+        }
+        if entry.is(Flag::Denyoom) && host.is_out_of_memory() {
+            return self.reject(error(Failure::OutOfMemory.line()));
+        }
+        let command = match entry.is_local() {
+            true => None,
+            false => {
+                let answer = |reply| Parsed::Read(Read::Answer(reply));
+                let command =
+                    parse_command(self.client.database(), args, host).unwrap_or_else(answer);
+                let command = self.client.attach_rules(command);
+                match host.routing_table().admit(command) {
+                    Ok(command) => Some(command),
+                    Err(refusal) => return self.reject(refusal),
+                }
+            }
+        };
+        let slot = command.as_ref().and_then(Parsed::slot).filter(|_| !self.cluster.is_asking());
+        let elsewhere =
+            slot.and_then(|slot| self.cluster.redirect(slot, false, &host.routing_table(), host));
+        if let Some(elsewhere) = elsewhere {
+            return self.reject(elsewhere);
+        }
+        if name == "select" {
+            // The transaction's later commands are parsed for that database.
+            self.multi.save_database(self.client.database());
+            self.client.select(&args[1]);
+        }
+        if self.multi.push(entry, args, command, self.client.user()) {
+            self.client.description_mut().queued += 1;
+        }
+        match self.multi.check_limits(self.limits.entry_bytes) {
+            Some(refusal) => self.reject(refusal),
+            None => Step::Reply(Reply::Simple("QUEUED")),
+        }
+    }
+
+    fn exec(&mut self, host: &dyn Host) -> Step {
+        let verdict = match self.multi.take_requests().recheck(&self.client, host) {
+            Ok(verdict) => verdict,
+            Err(refusal) => return self.abort_exec(&refusal),
+        };
+        let Some(transaction) = self.multi.close() else { return Step::Reply(Reply::Nil) };
+        self.client.description_mut().queued = -1;
+        self.client.set_rollback_database(transaction.rollback_database);
+        if transaction.is_aborted {
+            self.multi.unwatch();
+            let line = "EXECABORT Transaction discarded because of previous errors.";
+            return Step::Reply(error(line));
+        }
+        if transaction.commands.is_empty() && self.multi.watched_count() == 0 {
+            return Step::Reply(Reply::Array(Vec::new()));
+        }
+        let Ok(mut commands) = transaction.commands.into_commands() else {
+            return Step::Reply(error("ERR Command not allowed inside a transaction"));
+        };
+        if let Err(refusal) = verdict.enforce(&mut commands, self.limits.entry_bytes) {
+            self.multi.unwatch();
+            return Step::Reply(refusal);
+        }
+        let mut bytes = 0;
+        // Execute the local commands now, and embed their replies in the entry.
+        for LocalCommand { index, name, args } in transaction.locals {
+            if verdict.denies(index) {
+                continue;
+            }
+            let reply = match ReplySwitch::from_command(&args).filter(|_| name == "client") {
+                // Deferred, because a changed watched key may still abort the transaction.
+                Some(switch) => {
+                    self.queue.reply_mode_mut().defer_switch(index, switch);
+                    Reply::Ok
+                }
+                None => self.execute_local_in_exec(index, name, &args, host),
+            };
+            let mut encoded = Vec::new();
+            reply.encode(&mut encoded);
+            bytes += encoded.len();
+            if bytes > self.limits.entry_bytes {
+                self.multi.unwatch();
+                return Step::Reply(error(&format!(
+                    "ERR the replies of the transaction need more than entry-bytes-max {} bytes in the \
+                     log; no key was written",
+                    self.limits.entry_bytes
+                )));
+            }
+            if let Some(command) = commands.get_mut(index) {
+                *command = Parsed::Read(Read::Answer(reply));
+            }
+        }
+        self.tracking.collect_keys(commands.iter());
+        self.route_exec(commands, host)
+    }
+
+    /// Executes a local command of a transaction, and returns its reply.
+    fn execute_local_in_exec(
+        &mut self,
+        index: usize,
+        name: &'static str,
+        args: &[Bytes],
+        host: &dyn Host,
+    ) -> Reply {
+        if name == "unwatch" {
+            // `EXEC` itself unwatches all keys.
+            return Reply::Ok;
+        }
+        if name == "monitor" {
+            return error("ERR MONITOR isn't allowed for DENY BLOCKING client");
+        }
+        match self.execute_local(name, args, host) {
+            Step::Reply(reply) => reply,
+            Step::SlotMap(map) => {
+                slot_map::reply(map, &host.routing_table(), (host.node_id(), self.cluster.port()))
+            }
+            Step::Hold(HeldCommand::Wait(replicas)) => Reply::Integer(replicas),
+            Step::Deferred(DeferredAction::Publish(message)) => {
+                self.multi.defer_message(index, message);
+                Reply::Integer(0)
+            }
+            Step::Deferred(_)
+            | Step::Hold(HeldCommand::ScatterGather(_) | HeldCommand::Users(_)) => {
+                error("ERR Command not allowed inside a transaction")
+            }
+            Step::Hold(_) | Step::Silent => Reply::Ok,
+        }
+    }
+
+    /// Rejects an `EXEC` with the error `why`. Like any reply to `EXEC`, this ends the transaction.
+    pub(crate) fn abort_exec(&mut self, why: &Reply) -> Step {
+        self.accounting.mark_rejected();
+        self.discard_transaction();
+        let why = match why {
+            Reply::Error(line) => line.strip_prefix(b"ERR ").unwrap_or(line),
+            _ => &[],
+        };
+        let line = [b"EXECABORT Transaction discarded because of: ", why].concat();
+        Step::Reply(Reply::Error(line.into()))
+    }
+
+    pub(crate) fn discard_transaction(&mut self) {
+        if let Some(database) = self.multi.discard() {
+            self.client.set_database(database);
+        }
+        self.client.description_mut().queued = -1;
+    }
+
+    /// Stores the versions read by a `WATCH`, and returns its reply.
+    pub(crate) fn on_watch_reply(&mut self, keys: &[Bytes], reply: Reply) -> Reply {
+        let Reply::Array(versions) = reply else { return reply };
+        let refusal = self.multi.watch(keys, versions, self.limits.entry_bytes);
+        self.client.description_mut().watched = self.multi.watched_count();
+        refusal.unwrap_or(Reply::Ok)
+    }
+}

@@ -1,0 +1,321 @@
+//! The life cycle of a request: submission in connection order, its answer, and its reply.
+
+use kontiki_kv::Reply;
+use kontiki_kv::command::{Parsed, Read, Write, scripts};
+use kontiki_types::Seq;
+
+use super::accounting::CommandRecord;
+use super::pause::is_script_query;
+use super::pipeline::logged_reads::as_write;
+use super::pipeline::order::OrderScope;
+use super::pubsub::tracking::invalidate_if_stale;
+use super::txn::script_retry::{Script, without_retry};
+use super::txn::two_phase_commit::{CrossGroupTxn, TICKETS};
+use super::{CommandState, Connection, HeldCommand, QueueItem, into_reply};
+use crate::host::{Clock, Host, Telemetry};
+use crate::types::{Answer, Ask, Request, SessionWrite, Target};
+
+impl Connection {
+    /// Submits the held-back command, if the commands in flight allow it.
+    pub(crate) fn submit_held(&mut self, host: &dyn Host, requests: &mut Vec<Request>) {
+        if !self.queue.held().is_some_and(|held| self.can_submit(held)) {
+            return;
+        }
+        let Some((held, silent)) = self.queue.take_held() else { return };
+        self.tracking.track_keys(self.client.id(), self.queue.next_ticket(), host);
+        let (state, to, ask) = match held {
+            HeldCommand::Data(command, to) => {
+                let scope = match &command {
+                    Parsed::Read(_) if self.in_flight.may_read(OrderScope::of(&command)) => {
+                        OrderScope::of(&command)
+                    }
+                    _ => self.in_flight.log_scope(&command, to),
+                };
+                match command {
+                    Parsed::Read(read) if !self.in_flight.may_read(scope) => {
+                        let write = as_write(read.clone());
+                        match self.sequence_write(&write, scope, to, host) {
+                            Ok(write) => {
+                                self.logged_reads.begin();
+                                (
+                                    CommandState::Logged(scope, write.seq, read, to),
+                                    to,
+                                    Ask::Write(write),
+                                )
+                            }
+                            Err(refusal) => {
+                                return self.enqueue(CommandState::Ready(refusal), silent);
+                            }
+                        }
+                    }
+                    Parsed::Read(read) => {
+                        self.in_flight.begin_read(scope);
+                        (CommandState::Reading(scope, None), to, Ask::Read(read))
+                    }
+                    Parsed::Write(write) => match self.sequence_write(&write, scope, to, host) {
+                        Ok(numbered) if Script::may_need_retry(&write, to) => {
+                            let script = Script { write, scope, seq: numbered.seq };
+                            (CommandState::Script(Box::new(script)), to, Ask::Write(numbered))
+                        }
+                        Ok(write) => {
+                            (CommandState::Writing(scope, write.seq), to, Ask::Write(write))
+                        }
+                        Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
+                    },
+                }
+            }
+            HeldCommand::Watch(keys, to) => {
+                self.in_flight.begin_read(OrderScope::Wide);
+                let read = Read::Versions { keys: keys.clone() };
+                (CommandState::Watching(keys), to, Ask::Read(read))
+            }
+            HeldCommand::Users(about) => match self.submit_users(about, host) {
+                Ok(submitted) => submitted,
+                Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
+            },
+            HeldCommand::Exec(commands, to) => {
+                let write = scripts::exec(self.multi.take_watched(), commands);
+                if Script::may_need_retry(&write, to) {
+                    let state =
+                        self.begin_txn(Box::new(CrossGroupTxn::of_write(write)), host, requests);
+                    return self.enqueue_weighted(state, (TICKETS, TICKETS), silent);
+                }
+                let scope = match to {
+                    Target::Group(_) => OrderScope::Chain,
+                    _ => OrderScope::Wide,
+                };
+                match self.sequence_write(&write, scope, to, host) {
+                    Ok(write) => (CommandState::Writing(scope, write.seq), to, Ask::Write(write)),
+                    Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
+                }
+            }
+            HeldCommand::ScatterGather(parts) => {
+                if parts.is_write() {
+                    // The connection has nothing else in flight, so the parts have no predecessors.
+                    self.in_flight.begin_write(OrderScope::Wide, Seq(0));
+                } else {
+                    self.in_flight.begin_read(OrderScope::Wide);
+                }
+                let tickets = parts.len().max(1) as u64;
+                let state = self.submit_parts(parts, self.queue.next_ticket(), host, requests);
+                return self.enqueue_weighted(state, (tickets, tickets), silent);
+            }
+            HeldCommand::SnapshotRead(snapshot) => {
+                self.in_flight.begin_read(OrderScope::Wide);
+                let weight = snapshot.len() as u64;
+                let state = self.start_snapshot_round(snapshot, self.queue.next_ticket(), requests);
+                return self.enqueue_weighted(state, (TICKETS, weight), silent);
+            }
+            HeldCommand::Txn(txn) => {
+                let state = self.begin_txn(txn, host, requests);
+                return self.enqueue_weighted(state, (TICKETS, TICKETS), silent);
+            }
+            HeldCommand::Blocking(blocked) => {
+                let (state, tickets) = self.begin_blocking(blocked, host, requests);
+                return self.enqueue_weighted(state, (tickets, tickets), silent);
+            }
+            HeldCommand::Wait(replicas) => {
+                return self.enqueue(CommandState::Ready(Reply::Integer(replicas)), silent);
+            }
+        };
+        requests.push(Request { ticket: self.queue.next_ticket(), to, ask });
+        self.enqueue(state, silent);
+    }
+
+    /// Returns whether the ordering rules allow a command to be submitted now.
+    fn can_submit(&self, held: &HeldCommand) -> bool {
+        match held {
+            HeldCommand::Data(command @ Parsed::Read(_), _) => {
+                self.in_flight.may_read(OrderScope::of(command))
+                    || self.logged_reads.should_log(command, &self.in_flight)
+            }
+            HeldCommand::Data(command @ Parsed::Write(_), to) => {
+                self.in_flight.may_write(self.in_flight.log_scope(command, *to))
+            }
+            HeldCommand::Watch(..) => self.in_flight.may_read(OrderScope::Wide),
+            HeldCommand::Users(_) => self.in_flight.is_idle(),
+            HeldCommand::Txn(_) => self.in_flight.may_write(OrderScope::Wide),
+            HeldCommand::ScatterGather(parts) if parts.is_write() => {
+                self.in_flight.may_write(OrderScope::Wide)
+            }
+            HeldCommand::ScatterGather(_) | HeldCommand::SnapshotRead(_) => {
+                self.in_flight.may_read(OrderScope::Wide)
+            }
+            HeldCommand::Exec(_, Target::Group(_)) => self.in_flight.may_write(OrderScope::Chain),
+            HeldCommand::Exec(..) | HeldCommand::Blocking(_) | HeldCommand::Wait(_) => {
+                self.in_flight.is_idle()
+            }
+        }
+    }
+
+    /// Assigns a write its request id, and records it as in flight in `scope`.
+    pub(crate) fn sequence_write(
+        &mut self,
+        write: &Write,
+        scope: OrderScope,
+        to: Target,
+        clock: &dyn Clock,
+    ) -> Result<SessionWrite, Reply> {
+        self.request_ids.assign_in_order(write, (scope, to), &mut self.in_flight, clock)
+    }
+
+    /// Records the end of a read in `scope`, or of the write `seq`.
+    pub(crate) fn end_request(&mut self, scope: OrderScope, seq: Option<Seq>) {
+        match seq {
+            None => self.in_flight.end_read(scope),
+            Some(seq) => {
+                self.in_flight.end_write(scope);
+                self.request_ids.complete(seq);
+            }
+        }
+    }
+
+    pub(crate) fn enqueue(&mut self, state: CommandState, silent: bool) {
+        self.enqueue_weighted(state, (1, 1), silent);
+    }
+
+    /// Queues a command that takes `tickets` tickets and `weight` of the pipeline limit.
+    fn enqueue_weighted(
+        &mut self,
+        state: CommandState,
+        (tickets, weight): (u64, u64),
+        silent: bool,
+    ) {
+        let item = QueueItem {
+            ticket: self.queue.next_ticket(),
+            weight,
+            state,
+            protocol: self.client.protocol(),
+            silent,
+            record: self.accounting.take(),
+            effects: self.multi.take_effects(),
+            tracked_keys: self.tracking.take_keys(),
+        };
+        self.queue.push(item, tickets);
+    }
+
+    /// Advances the command that owns `ticket`, and writes the replies that become ready.
+    pub(crate) fn on_answer(
+        &mut self,
+        ticket: u64,
+        answer: Answer,
+        host: &dyn Host,
+        requests: &mut Vec<Request>,
+    ) {
+        if is_script_query(ticket) {
+            return self.on_pause_answer(ticket, &answer, host, requests);
+        }
+        let Some((index, item)) = self.queue.find_mut(ticket) else { return };
+        let first = item.ticket;
+        let state = item.state.take();
+        if let CommandState::Blocked(_) = state {
+            item.record.exclude_wait();
+        }
+        let state = match state {
+            // A ready item keeps its reply, so a late duplicate answer changes nothing.
+            state @ (CommandState::Ready(_)
+            | CommandState::Encoded(_)
+            | CommandState::Deferred(_)) => state,
+            CommandState::Reading(scope, seq) => {
+                self.in_flight.end_read(scope);
+                if let Some(seq) = seq {
+                    self.request_ids.complete(seq);
+                }
+                self.logged_reads.adapt_limit(&answer);
+                CommandState::Ready(into_reply(answer))
+            }
+            CommandState::Logged(scope, seq, read, to) => {
+                self.in_flight.end_write(scope);
+                match self.logged_reads.end(answer) {
+                    Some(answer) => {
+                        self.request_ids.complete(seq);
+                        self.logged_reads.adapt_limit(&answer);
+                        CommandState::Ready(into_reply(answer))
+                    }
+                    None => {
+                        self.in_flight.begin_read(scope);
+                        requests.push(Request { ticket, to, ask: Ask::Read(read) });
+                        // The sequence number stays unanswered until the read completes, so that no
+                        // later write overtakes it.
+                        CommandState::Reading(scope, Some(seq))
+                    }
+                }
+            }
+            CommandState::Writing(scope, seq) => {
+                self.end_request(scope, Some(seq));
+                CommandState::Ready(without_retry(into_reply(answer)))
+            }
+            CommandState::Script(script) => {
+                self.end_request(script.scope, Some(script.seq));
+                let is_last = index + 1 == self.queue.len();
+                self.on_script_reply(*script, is_last, ticket, into_reply(answer), host, requests)
+            }
+            CommandState::Watching(keys) => {
+                self.in_flight.end_read(OrderScope::Wide);
+                CommandState::Ready(self.on_watch_reply(&keys, into_reply(answer)))
+            }
+            CommandState::Users(waiting, scope, seq) => {
+                CommandState::Ready(self.on_users_answer(&waiting, (scope, seq), answer, host))
+            }
+            CommandState::Txn(txn) => {
+                self.on_txn_answer(txn, (first, ticket - first), answer, host, requests)
+            }
+            CommandState::SnapshotRead(snapshot) => {
+                self.on_snapshot_answer(snapshot, (first, ticket - first), answer, host, requests)
+            }
+            CommandState::Blocked(blocked) => {
+                self.on_blocked_answer(blocked, ticket, answer, host, requests)
+            }
+            CommandState::ScatterGather(mut parts) => {
+                self.on_part_answer(&mut parts, (ticket - first) as usize, answer, host);
+                self.submit_parts(parts, first, host, requests)
+            }
+        };
+        if let Some(item) = self.queue.get_mut(index) {
+            item.state = state;
+            item.record.end(self.accounting.now());
+        }
+        if self.queue.held().is_some() {
+            // The held command was accepted last, so its item is not in the queue yet.
+            self.submit_held(host, requests);
+        }
+        self.flush(Some(host));
+    }
+
+    /// Encodes the ready replies at the front of the queue, and reports their commands to the node.
+    pub(crate) fn flush(&mut self, host: Option<&dyn Host>) {
+        self.multi.release_memory();
+        while let Some(front) = self.queue.front_mut() {
+            if let Some(host) = host {
+                front.run_deferred(&self.client, host);
+            }
+            // An `EXEC` that contains `SELECT` is always the last accepted command.
+            if self.client.has_pending_select()
+                && let Some(reply) = self.queue.final_reply()
+            {
+                self.client.resolve_select(reply);
+            }
+            let Some(item) = self.queue.write_next() else { return };
+            let Some(host) = host else { continue };
+            let reply = match &item.state {
+                CommandState::Ready(reply) => Some(reply),
+                _ => None,
+            };
+            invalidate_if_stale(&item, self.client.id(), host);
+            self.report(&item.record, reply, host);
+            self.feed_monitors_exec(&item, host);
+        }
+    }
+
+    /// Reports a command that has left the queue, or never entered it, to the node.
+    pub(crate) fn report(
+        &mut self,
+        record: &CommandRecord,
+        reply: Option<&Reply>,
+        host: &dyn Telemetry,
+    ) {
+        self.accounting.report(record, reply, &self.client, host);
+        let oldest = self.queue.front().map(|item| &item.record);
+        self.accounting.trim_arguments(oldest, self.queue.held().is_some());
+    }
+}
