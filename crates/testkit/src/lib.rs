@@ -1,0 +1,15 @@
+//! Shared fixtures for tests that run real processes: process guards, a cluster launcher, and
+//! blocking RESP and HTTP clients.
+//!
+//! The crate uses only `std`. Its clients are therefore independent of the code under test, and
+//! `xtask` builds without waiting for the product crates.
+
+pub mod cluster;
+pub mod http;
+pub mod ports;
+pub mod process;
+pub mod procfs;
+pub mod redis;
+pub mod resp;
+pub mod skip;
+pub mod wait;
