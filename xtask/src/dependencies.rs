@@ -118,7 +118,7 @@ fn read(root: &Path) -> Result<Vec<Package>> {
         .output_within(Duration::from_secs(300))?;
     let metadata: Metadata = serde_json::from_str(&metadata).context("what cargo metadata says")?;
     let own: BTreeSet<&str> = metadata.workspace_members.iter().map(String::as_str).collect();
-    let binary = metadata.packages.iter().filter(|package| package.name == crate::house::BINARY);
+    let binary = metadata.packages.iter().filter(|package| package.name == crate::rules::BINARY);
     let product = reachable(&metadata.resolve, binary.map(|package| package.id.as_str()));
     let mut packages: Vec<Package> = metadata
         .packages

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::program::Program;
 use crate::tree::Tree;
-use crate::{dependencies, house, tables};
+use crate::{dependencies, rules, tables};
 
 /// One check of the gate.
 struct Step {
@@ -158,7 +158,7 @@ fn entries(folder: &Path) -> Vec<PathBuf> {
 }
 
 fn keeps_house_rules(root: &Path) -> Result<bool> {
-    let findings = house::inspect(&Tree::read(root)?);
+    let findings = rules::inspect(&Tree::read(root)?);
     for finding in &findings {
         println!("{finding}");
     }

@@ -9,9 +9,9 @@
 mod acceptance;
 mod dependencies;
 mod gate;
-mod house;
 mod program;
 mod released;
+mod rules;
 mod rust_source;
 mod tables;
 mod tree;

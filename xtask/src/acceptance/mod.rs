@@ -4,23 +4,20 @@
 //! clients under a time limit, and return measurements. CI runs `--small`, a scaled-down form of
 //! the same items.
 
-mod cargo_test;
+mod aliases;
 mod client;
 mod cluster;
-mod cluster_client;
-mod declared;
+mod dataset;
 mod disks;
 mod failover;
-mod filling;
 mod load;
 mod machine;
 mod mapreduce;
 mod metrics;
 mod moves;
-mod old_names;
 mod operation;
-mod process_test;
 mod report;
+mod runners;
 mod simulation;
 mod wait;
 
@@ -220,7 +217,7 @@ impl Wanted {
         let Some((said, rest)) = arguments.split_first() else {
             bail!("which suite?\nhint: there are {}", known());
         };
-        let named = old_names::suite(said);
+        let named = aliases::suite(said);
         let Some(suite) = SUITES.iter().find(|suite| suite.name == named) else {
             bail!("no acceptance run `{said}`\nhint: there are {}", known());
         };
@@ -245,7 +242,7 @@ impl Wanted {
 fn choose(suite: &'static Suite, names: &[String]) -> Result<Vec<&'static Item>> {
     let mut wanted: Vec<&str> = Vec::new();
     for name in names {
-        let by_number = old_names::items(suite.name, name);
+        let by_number = aliases::items(suite.name, name);
         if by_number.is_empty() && suite.items.iter().all(|item| item.name != name) {
             let known: Vec<&str> = suite.items.iter().map(|item| item.name).collect();
             bail!("no item `{name}`\nhint: the items are {}", known.join(", "));

@@ -4,7 +4,8 @@
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-use super::{Context, Figures, Item, process_test};
+use super::runners::process_test;
+use super::{Context, Figures, Item};
 use crate::program::Program;
 
 const fn minutes(count: u64) -> Duration {

@@ -2,7 +2,8 @@
 
 use anyhow::Result;
 
-use crate::acceptance::{Context, Figures, process_test};
+use crate::acceptance::runners::process_test;
+use crate::acceptance::{Context, Figures};
 
 pub(super) fn run(context: &Context) -> Result<Figures> {
     process_test::run(context, &["backup::a_backup_under_load"])

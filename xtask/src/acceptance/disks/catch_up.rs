@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::filling::{Data, fill, key, value};
+use crate::acceptance::dataset::{Data, fill, key, value};
 use crate::acceptance::metrics::Counters;
 use crate::acceptance::moves::shards::cluster_command_within;
 use crate::acceptance::{Context, Figures, wait};

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use super::faults::{await_check, check_tolerance, readmit, small_cluster, write};
 use crate::acceptance::client::Reply;
-use crate::acceptance::{Context, Figures, declared, wait};
+use crate::acceptance::runners::discovery;
+use crate::acceptance::{Context, Figures, wait};
 use crate::program::Program;
 
 /// Number of scenarios in the suite.
@@ -33,7 +34,7 @@ fn scenarios(context: &Context) -> Result<usize> {
         .collect();
     ensure!(named.len() == SCENARIOS, "{} scenarios instead of {SCENARIOS}", named.len());
     if context.small {
-        declared::run(context, "kontiki-sim", &["labs::diskv"])?;
+        discovery::run(context, "kontiki-sim", &["labs::diskv"])?;
         return Ok(named.len());
     }
     for name in &named {

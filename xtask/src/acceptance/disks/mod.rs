@@ -10,7 +10,6 @@ mod lost_disks;
 mod overwrite;
 mod power_loss;
 mod restart;
-mod restart_others;
 
 use super::Item;
 use std::time::Duration;

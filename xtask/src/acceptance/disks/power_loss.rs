@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 
-use crate::acceptance::cargo_test::CargoTest;
+use crate::acceptance::runners::cargo_test::CargoTest;
 use crate::acceptance::{Context, Figures};
 
 /// Number of whole-node power losses in a full run.

@@ -2,6 +2,8 @@
 //!
 //! Measured with a warm and a cold page cache, and for etcd and Redis if they are installed.
 
+mod baselines;
+
 use anyhow::{Context as _, Result, anyhow, ensure};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -10,10 +12,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-use super::restart_others::{Etcd, Redis};
+use self::baselines::{Etcd, Redis};
 use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::{Cluster, free_base_port, fresh_log, up_arguments};
-use crate::acceptance::filling::{Data, fill, key, value};
+use crate::acceptance::dataset::{Data, fill, key, value};
 use crate::acceptance::{Context, Figures, wait};
 use crate::program::{Group, Program, is_installed};
 
@@ -24,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const DROP_CACHES: &str = "/proc/sys/vm/drop_caches";
 
 /// A system under test that can be killed and restarted on its existing data.
-pub(super) trait Servers {
+trait Servers {
     /// Starts the servers without waiting for readiness.
     fn start(&mut self) -> Result<()>;
     /// Sends SIGKILL and waits for the servers to exit.
@@ -36,7 +38,7 @@ pub(super) trait Servers {
     fn reader(&self) -> Reader;
 }
 
-pub(super) type Reader = fn(SocketAddr, &str) -> Option<Vec<u8>>;
+type Reader = fn(SocketAddr, &str) -> Option<Vec<u8>>;
 
 pub(super) fn run(context: &Context) -> Result<Figures> {
     let mut figures = Figures::new();
@@ -114,7 +116,7 @@ fn drop_page_cache() -> Result<()> {
 }
 
 /// Waits for the first successful read from any server, and compares it with `expected`.
-pub(super) fn await_read(servers: &dyn Servers, key: &str, expected: Option<&[u8]>) -> Result<()> {
+fn await_read(servers: &dyn Servers, key: &str, expected: Option<&[u8]>) -> Result<()> {
     let stop = Arc::<AtomicBool>::default();
     let (answers, answered) = channel();
     for address in servers.addresses() {
@@ -144,7 +146,7 @@ pub(super) fn await_read(servers: &dyn Servers, key: &str, expected: Option<&[u8
 }
 
 /// Sends `GET` on a new connection. Returns `None` on any error.
-pub(super) fn ask(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
+fn ask(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
     let mut client = Client::connect(address).ok()?;
     match client.call(&["GET", key]).ok()? {
         Reply::Bulk(value) => Some(value),

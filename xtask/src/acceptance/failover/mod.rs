@@ -1,21 +1,22 @@
 //! The `failover` suite: node crashes, power loss and stock Redis clients on a three-node cluster.
 
 mod all_killed;
+mod applications;
 mod collections;
+mod dictionary;
 mod empty_directory;
 mod garbage;
 mod leader_killed;
 mod minority;
 mod power_loss;
-mod programs;
-mod raft_alone;
+mod quick_start;
+mod raft_core;
 mod side_by_side;
 pub(super) mod stock_clients;
-mod synced;
-mod up_and_again;
-mod words;
+mod syncs;
 
-use super::{Item, process_test};
+use super::Item;
+use super::runners::process_test;
 use std::time::Duration;
 
 const fn minutes(count: u64) -> Duration {
@@ -27,7 +28,7 @@ pub static ITEMS: [Item; 16] = [
         name: "up",
         title: "up is ready within 5 s, serves on all nodes, and has its data again after Ctrl-C",
         limit: minutes(3),
-        run: up_and_again::run,
+        run: quick_start::run,
     },
     Item {
         name: "power-loss",
@@ -39,7 +40,7 @@ pub static ITEMS: [Item; 16] = [
         name: "syncs",
         title: "1,000 SETs: at least 1,000 fdatasync on the leader and on a follower",
         limit: minutes(3),
-        run: synced::run,
+        run: syncs::run,
     },
     Item {
         name: "without-syncs",
@@ -57,7 +58,7 @@ pub static ITEMS: [Item; 16] = [
         name: "words",
         title: "the words of a dictionary through redis-cli --pipe at a follower, all read back",
         limit: minutes(5),
-        run: words::run,
+        run: dictionary::run,
     },
     Item {
         name: "clients",
@@ -75,7 +76,7 @@ pub static ITEMS: [Item; 16] = [
         name: "programs",
         title: "stock queues, locks and counters go on while the leader is killed: exact, below 2 s",
         limit: minutes(15),
-        run: programs::run,
+        run: applications::run,
     },
     Item {
         name: "all-killed",
@@ -105,7 +106,7 @@ pub static ITEMS: [Item; 16] = [
         name: "raft",
         title: "the Raft core at half the time per entry of the raft crate, few allocations",
         limit: minutes(10),
-        run: raft_alone::run,
+        run: raft_core::run,
     },
     Item {
         name: "garbage",
@@ -117,6 +118,6 @@ pub static ITEMS: [Item; 16] = [
         name: "readme",
         title: "the commands in README and tutorial print what is written below them",
         limit: minutes(5),
-        run: |context| process_test::run(context, &["pages::"]),
+        run: |context| process_test::run(context, &["operations::docs::"]),
     },
 ];

@@ -2,7 +2,8 @@
 
 use anyhow::Result;
 
-use crate::acceptance::{Context, Figures, needs, process_test};
+use crate::acceptance::runners::process_test;
+use crate::acceptance::{Context, Figures, needs};
 
 pub(super) fn words(context: &Context) -> Result<Figures> {
     needs(&["python3"])?;
@@ -18,11 +19,11 @@ pub(super) fn kills(context: &Context) -> Result<Figures> {
 }
 
 pub(super) fn costs(context: &Context) -> Result<Figures> {
-    process_test::run(context, &["mr::costs"])
+    process_test::run(context, &["mr::slowdown"])
 }
 
 pub(super) fn damage(context: &Context) -> Result<Figures> {
-    process_test::run(context, &["mr::damage"])
+    process_test::run(context, &["mr::corruption"])
 }
 
 pub(super) fn streaming(context: &Context) -> Result<Figures> {

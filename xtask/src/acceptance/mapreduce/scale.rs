@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use crate::acceptance::cargo_test::CargoTest;
+use crate::acceptance::runners::cargo_test::CargoTest;
 use crate::acceptance::{Context, Figures};
 
 pub(super) fn run(context: &Context) -> Result<Figures> {

@@ -8,7 +8,8 @@ use serde_json::Value;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::acceptance::{Context, Figures, needs, process_test};
+use crate::acceptance::runners::process_test;
+use crate::acceptance::{Context, Figures, needs};
 use crate::program::Program;
 
 const LIMIT: Duration = Duration::from_secs(25 * 60);

@@ -4,10 +4,11 @@
 use anyhow::{Context as _, Result, ensure};
 use std::time::{Duration, Instant};
 
-use super::running::Stock;
+use super::load_generators::Stock;
 use super::shards::{await_quiet, cluster_command};
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::{Context, Figures, declared, needs, wait};
+use crate::acceptance::runners::discovery;
+use crate::acceptance::{Context, Figures, needs, wait};
 use crate::program::Program;
 
 const RUN_MAX: Duration = Duration::from_secs(180);
@@ -20,7 +21,7 @@ const UNEVEN: &str = "0-2047,9000-9999";
 
 pub(super) fn run(context: &Context) -> Result<Figures> {
     if context.small {
-        return declared::run(context, "kontiki", &["redis_clients::"]);
+        return discovery::run(context, "kontiki", &["cluster_clients::"]);
     }
     needs(&["python3", "node", "npm", "redis-cli", "redis-benchmark"])?;
     let stock = Stock::install(context)?;

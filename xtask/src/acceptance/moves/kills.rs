@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use super::gaps;
+use super::latency;
 use super::shards::{self, await_quiet, cluster_command, slots_of, text};
 use crate::acceptance::cluster::{Cluster, free_base_port};
 use crate::acceptance::load::{self, Disturbance, Load};
@@ -108,7 +108,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
         ("longest_gap_ms".to_string(), longest(&history, &disturbances).into()),
     ]);
     figures.extend(ends.into_iter().map(|(end, count)| (format!("moves_{end}"), count.into())));
-    figures.extend(gaps::run(context)?);
+    figures.extend(latency::run(context)?);
     Ok(figures)
 }
 

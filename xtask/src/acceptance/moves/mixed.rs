@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
+use super::cluster_client::ClusterClient;
 use super::shards::slots_of;
 use crate::acceptance::client::{Client, Reply};
-use crate::acceptance::cluster_client::ClusterClient;
 
 /// Number of clients. Together with the common workload, there are 32.
 pub const CLIENTS: usize = 16;

@@ -3,12 +3,13 @@
 mod back_and_forth;
 mod big_move;
 mod clients;
-mod gaps;
+mod cluster_client;
 mod kills;
+mod latency;
+mod load_generators;
 mod many_groups;
 mod mixed;
 mod nodes;
-mod running;
 mod seeds;
 pub(super) mod shards;
 mod side_by_side;

@@ -9,11 +9,11 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::running::{Running, Stock, native};
+use super::load_generators::{Running, Stock, native};
 use super::shards::{cluster_command, masters};
 use crate::acceptance::client::Reply;
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::filling::{Data, fill};
+use crate::acceptance::dataset::{Data, fill};
 use crate::acceptance::load::{Disturbance, Load};
 use crate::acceptance::{Context, Figures, needs, wait};
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::acceptance::simulation::{number_behind, plants};
+use crate::acceptance::simulation::{injected_bugs, number_behind};
 use crate::acceptance::{Context, Figures};
 use crate::program::Program;
 
@@ -52,7 +52,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
         let missing = sums.missing();
         ensure!(missing.is_empty(), "never seen in {count} seeds: {}", missing.join(", "));
     }
-    figures.extend(plants::of_handoff(context)?);
+    figures.extend(injected_bugs::of_handoff(context)?);
     Ok(figures)
 }
 

@@ -1,7 +1,7 @@
 //! The `simulation` suite: deterministic simulation with faults, injected bugs and named scenarios.
 
 mod chaos;
-pub(super) mod plants;
+pub(super) mod injected_bugs;
 mod scenarios;
 mod seeds;
 mod speed;
@@ -32,7 +32,7 @@ pub static ITEMS: [Item; 6] = [
         name: "planted-bugs",
         title: "each planted bug is found by the same faults, and its seed passes without it",
         limit: minutes(60),
-        run: plants::run,
+        run: injected_bugs::run,
     },
     Item {
         name: "scenarios",

@@ -4,7 +4,8 @@
 use anyhow::{Context as _, Result, ensure};
 use std::time::Duration;
 
-use crate::acceptance::{Context, Figures, declared};
+use crate::acceptance::runners::discovery;
+use crate::acceptance::{Context, Figures};
 use crate::program::Program;
 
 const LIMIT: Duration = Duration::from_secs(15 * 60);
@@ -23,7 +24,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
         let first = listed.lines().find_map(|line| line.split_whitespace().find(is_scenario));
         let first = first.context("no scenario")?;
         kontiki().args(["sim", "--scenario", first, "--seeds", "1"]).output_within(LIMIT)?;
-        return declared::run(context, "kontiki-sim", &["labs::", "mapreduce::"]);
+        return discovery::run(context, "kontiki-sim", &["labs::", "mapreduce::"]);
     }
     // Use one seed per scenario. The swarm also runs here, but has its own item.
     let said = kontiki().args(["sim", "--all", "--seeds", "1"]).output_within(LIMIT)?;

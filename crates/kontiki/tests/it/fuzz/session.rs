@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use kontiki_resp::{Reply, ReplyLimits, ReplyParse, ReplyParser};
 
 use super::generator::Request;
-use crate::cluster::LIMIT;
+use crate::support::cluster::LIMIT;
 
 /// Splits a line into a request.
 pub(super) fn words(line: &str) -> Request {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use kontiki_resp::Reply;
 
 use super::session::{exchange, words};
-use crate::cluster::{Cluster, LIMIT};
+use crate::support::cluster::{Cluster, LIMIT};
 
 /// The `memory` setting of each node.
 pub(super) const MEMORY_MIB: u64 = 512;

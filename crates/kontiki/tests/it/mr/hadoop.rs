@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Output};
 
 use super::{kontiki, sorted};
-use crate::redis_clients::{python, scripts, skipped};
+use crate::redis::cluster_clients::{python, scripts, skipped};
 
 /// An environment with a `hadoop` symlink to Kontiki and an empty HDFS.
 struct Machine(tempfile::TempDir);

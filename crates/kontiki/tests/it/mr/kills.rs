@@ -3,8 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use super::farm::{MrCluster, of_maps};
-use super::work::Work;
+use super::support::cluster::{MrCluster, of_maps};
+use super::support::job::Work;
 use super::{amount, figure, random};
 
 const LEASE: Duration = Duration::from_secs(1);

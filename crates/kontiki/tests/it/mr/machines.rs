@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use super::farm::{MrCluster, of_maps};
+use super::support::cluster::{MrCluster, of_maps};
 use super::{figure, nothing_half_written, sorted, union};
 
 const MAPS: u64 = 8;
@@ -52,7 +52,7 @@ fn reducers_fetch_from_another_machine() {
         ["--mapper", "sleep 0.1; cat", "--reducer", "cat", "--split-size", "1500", "--input"];
     let mut run = cluster.run("out", arguments.into_iter().chain([&*input.to_string_lossy()]));
     // Make sure that both workers have some of the map output before the reduce phase starts.
-    super::until("both to hold map outputs", super::farm::LIMIT, || {
+    super::until("both to hold map outputs", super::support::cluster::LIMIT, || {
         let holds = |worker| {
             let jobs =
                 fs::read_dir(cluster.folder(worker).join("jobs")).into_iter().flatten().flatten();

@@ -1,32 +1,29 @@
 //! MapReduce on real processes, with kills, suspensions and data corruption.
 
-mod costs;
-mod damage;
-mod ends;
-mod farm;
+mod cancellation;
+mod corruption;
+mod failover;
 mod hadoop;
+mod input_formats;
 mod kills;
 mod labs;
 mod machines;
+mod observability;
 mod process;
 #[cfg(feature = "s3")]
 mod s3;
-#[cfg(feature = "s3")]
-mod s3_server;
-mod saved;
+mod slowdown;
 mod store;
 mod streaming;
-mod takeover;
-mod watch;
+mod support;
 mod words;
-mod work;
 
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::form::{amount, figure, is_full, kontiki};
+use crate::support::harness::{amount, figure, is_full, kontiki};
 
 /// Returns an unseeded random number below `end`. These tests kill real processes, so runs are not
 /// reproducible anyway.

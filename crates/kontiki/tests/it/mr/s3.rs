@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use super::s3_server::{BUCKET, KEY_ID, S3Server};
+use super::support::s3_server::{BUCKET, KEY_ID, S3Server};
 use super::{kontiki, sorted};
 
 /// Returns a `kontiki mr run` command with the mock server's credentials.

@@ -10,8 +10,8 @@ use kontiki_client::{Op, Options, blocking::Client};
 use kontiki_types::Slot;
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::farm::{LIMIT, MrCluster, of_maps};
 use super::process::Process;
+use super::support::cluster::{LIMIT, MrCluster, of_maps};
 use super::{figure, kontiki, sorted, union, until};
 
 /// A three-node store on loopback.

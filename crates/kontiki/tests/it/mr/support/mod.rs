@@ -1,0 +1,6 @@
+//! Fixtures of the MapReduce tests.
+
+pub(super) mod cluster;
+pub(super) mod job;
+#[cfg(feature = "s3")]
+pub(super) mod s3_server;

@@ -1,0 +1,89 @@
+//! A full disk: deletions and restarts still succeed, and writes resume once there is space.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::support::cluster::{Client, Cluster, folder, until};
+
+/// Small enough to fill quickly. The node reserves a sixteenth for deletions, which is enough for
+/// this test's deletions and the resulting state.
+const DISK: &str = "size=640m";
+const VALUE_BYTES: usize = 256 << 10;
+const DELETIONS: usize = 500;
+
+/// A small tmpfs, unmounted on drop.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    /// Mounts the file system, which requires root.
+    fn mount(path: &Path) -> Option<Self> {
+        fs::create_dir(path).expect("a folder");
+        let mut mount = Command::new("mount");
+        let mounted = mount.args(["-t", "tmpfs", "-o", DISK, "tmpfs"]).arg(path).output();
+        mounted.is_ok_and(|output| output.status.success()).then(|| Self(path.to_path_buf()))
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // Unmount lazily, since an exiting process may still be using it.
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+    }
+}
+
+/// Returns text that compresses poorly.
+fn value(seed: u64) -> String {
+    let mut state = seed | 1;
+    let mut text = String::with_capacity(VALUE_BYTES + 16);
+    while text.len() < VALUE_BYTES {
+        state = state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+        text += &format!("{:016x}", state ^ (state >> 29));
+    }
+    text
+}
+
+/// Writes until the disk is full, and returns the number of values written.
+fn fill(client: &mut Client) -> usize {
+    for number in 0..4000 {
+        match client.run(&["SET", &format!("key:{number}"), &value(number as u64)]) {
+            Ok(_) => {}
+            Err(error) => {
+                assert!(error.starts_with("MISCONF"), "{error}");
+                return number;
+            }
+        }
+    }
+    panic!("the disk is never full");
+}
+
+#[test]
+fn on_a_full_disk_deletions_and_a_start_succeed_and_writes_come_back() {
+    let (_root, dir) = folder();
+    let Some(disk) = SmallDisk::mount(&dir.join("disk")) else {
+        crate::support::harness::report_skip("a small disk can be mounted only by root");
+        return;
+    };
+    let data = disk.0.join("data");
+    let cluster = Cluster::of_nodes(1, &data, &dir, 1);
+    let mut client = cluster.client(0);
+    let values = fill(&mut client);
+    assert!(values > 20, "full after {values} values");
+    for number in 0..DELETIONS {
+        let deleted = client.text(&["DEL", &format!("key:{number}"), "no such key"]);
+        assert_eq!(deleted, if number < values { "1" } else { "0" });
+    }
+    // Simulate another program using up the remaining space.
+    let mut other = File::create(disk.0.join("other")).expect("a file");
+    while other.write_all(&[1; 1 << 12]).is_ok() {}
+    drop(client);
+    cluster.kill_all();
+    let cluster = Cluster::of_nodes(1, &data, &dir, 1);
+    let mut client = cluster.client(0);
+    assert_eq!(client.text(&["DBSIZE"]), values.saturating_sub(DELETIONS).to_string());
+    client.text(&["FLUSHALL"]);
+    fs::remove_file(disk.0.join("other")).expect("it is there");
+    until("a write", || client.run(&["SET", "key", "value"]).ok());
+    assert_eq!(client.text(&["GET", "key"]), "value");
+}

@@ -1,0 +1,229 @@
+//! Runs the commands in the README and the tutorial, and checks their documented output.
+//!
+//! The examples are `console` blocks: `$ command`, followed by its output. `...` matches any text,
+//! or any number of lines if it is alone on its line. `cargo run --release --` and
+//! `target/release/kontiki` stand for the binary under test. The cluster uses free ports, which are
+//! substituted for those in the page.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use tempfile::TempDir;
+
+use crate::support::harness::kontiki;
+
+#[test]
+fn readme() {
+    follow("README.md");
+}
+
+#[test]
+fn tutorial() {
+    follow("docs/tutorial.md");
+}
+
+/// Runs every command of a page, in order.
+fn follow(page: &str) {
+    if Command::new("redis-cli").arg("--version").stdout(Stdio::null()).status().is_err() {
+        return crate::support::harness::skipped("redis-cli is not installed");
+    }
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let text = fs::read_to_string(root.join(page)).expect("the page");
+    let mut reader = Reader::new(&root.canonicalize().expect("the project"));
+    let examples = examples(&text);
+    assert!(!examples.is_empty(), "{page} has no commands");
+    for Example { command, output } in examples {
+        let said = reader.run(&command, &output);
+        let expected = reader.translated(&output);
+        assert!(
+            is_as_written(&said, &expected),
+            "{page} says that `{command}` prints\n{expected}\nbut it prints\n{said}"
+        );
+    }
+}
+
+struct Example {
+    command: String,
+    output: String,
+}
+
+/// Returns the commands in the `console` blocks, each with its expected output.
+fn examples(text: &str) -> Vec<Example> {
+    let mut found: Vec<Example> = Vec::new();
+    let mut is_inside = false;
+    for line in text.lines() {
+        if let Some(kind) = line.strip_prefix("```") {
+            is_inside = !is_inside && kind.trim() == "console";
+        } else if let Some(command) = line.strip_prefix("$ ").filter(|_| is_inside) {
+            let command = command.split("  #").next().unwrap_or(command).trim().to_owned();
+            found.push(Example { command, output: String::new() });
+        } else if let Some(example) = found.last_mut().filter(|_| is_inside) {
+            example.output.push_str(line);
+            example.output.push('\n');
+        }
+    }
+    found
+}
+
+/// A simulated reader, who follows a page in a directory that looks like a clone.
+struct Reader {
+    folder: TempDir,
+    program: PathBuf,
+    up: Option<Child>,
+    /// Maps the page's ports and PIDs to the actual ones.
+    numbers: BTreeMap<String, String>,
+    /// The PID of the last node.
+    pid: String,
+}
+
+impl Reader {
+    fn new(root: &Path) -> Reader {
+        let folder = tempfile::tempdir().expect("a folder");
+        symlink(root.join("docs"), folder.path().join("docs")).expect("a link");
+        let program = kontiki();
+        Reader { folder, program, up: None, numbers: BTreeMap::new(), pid: String::new() }
+    }
+
+    /// Runs a command, and returns its stdout and stderr.
+    fn run(&mut self, command: &str, expected: &str) -> String {
+        let command = command
+            .replace("cargo run --release --", "kontiki")
+            .replace("target/release/kontiki", "kontiki");
+        if let Some(arguments) = command.strip_prefix("kontiki up") {
+            return self.up(arguments, expected);
+        }
+        let command = self.translated(&command).replace("PID", &self.pid);
+        let own = self.program.parent().expect("a folder").display();
+        let path = format!("{own}:{}", std::env::var("PATH").unwrap_or_default());
+        let mut shell = Command::new("sh");
+        shell.args(["-c", &format!("exec 2>&1; {command}")]).current_dir(self.folder.path());
+        // FAKETTY makes redis-cli format its output as on a terminal.
+        shell.env("PATH", path).env("FAKETTY", "1").stdin(Stdio::null());
+        shell.env("KONTIKI_ADDR", self.translated("127.0.0.1:7101"));
+        let output = shell.output().expect("a shell");
+        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(output.status.success(), "`{command}` fails:\n{said}");
+        said
+    }
+
+    /// Stops any running cluster, starts a new one, and records its ports.
+    fn up(&mut self, arguments: &str, expected: &str) -> String {
+        self.stop();
+        let mut up = Command::new(&self.program)
+            .arg("up")
+            .args(arguments.split_whitespace())
+            .args(["--base-port", "0"])
+            .current_dir(self.folder.path())
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()
+            .expect("it starts");
+        let lines = BufReader::new(up.stdout.take().expect("a pipe")).lines();
+        self.up = Some(up);
+        let mut said = String::new();
+        for line in lines {
+            let line = line.expect("text");
+            said = said + &line + "\n";
+            if line.starts_with("ready") {
+                break;
+            }
+        }
+        for (written, real) in expected.lines().zip(said.lines()) {
+            let pairs = numbers(written).into_iter().zip(numbers(real));
+            self.numbers.extend(pairs.filter(|(written, _)| written.len() > 3));
+            if let Some(pid) = real.split_whitespace().skip_while(|word| *word != "pid").nth(1) {
+                pid.clone_into(&mut self.pid);
+            }
+        }
+        said
+    }
+
+    fn stop(&mut self) {
+        let Some(mut up) = self.up.take() else { return };
+        // Simulate Ctrl-C.
+        let _ = Command::new("kill").args(["-INT", &up.id().to_string()]).status();
+        let _ = up.wait();
+    }
+
+    /// Substitutes the actual ports and PIDs into text from the page.
+    fn translated(&self, text: &str) -> String {
+        let mut out = String::new();
+        let mut rest = text;
+        while let Some(at) = rest.find(|c: char| c.is_ascii_digit()) {
+            let end = rest[at..].find(|c: char| !c.is_ascii_digit()).map_or(rest.len(), |n| at + n);
+            let number = &rest[at..end];
+            out.push_str(&rest[..at]);
+            out.push_str(self.numbers.get(number).map_or(number, String::as_str));
+            rest = &rest[end..];
+        }
+        out + rest
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+fn numbers(text: &str) -> Vec<String> {
+    let parts = text.split(|c: char| !c.is_ascii_digit());
+    parts.filter(|part| !part.is_empty()).map(str::to_owned).collect()
+}
+
+/// Returns whether the actual output matches the documented one, ignoring repeated spaces.
+fn is_as_written(said: &str, written: &str) -> bool {
+    let lines = |text: &str| -> Vec<String> {
+        let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
+        lines.filter(|line| !line.is_empty()).collect()
+    };
+    lines_match(&lines(said), &lines(written))
+}
+
+fn lines_match(said: &[String], written: &[String]) -> bool {
+    match written.split_first() {
+        None => said.is_empty(),
+        Some((first, rest)) if first == "..." => {
+            (0..=said.len()).any(|skipped| lines_match(&said[skipped..], rest))
+        }
+        Some((first, rest)) => said
+            .split_first()
+            .is_some_and(|(line, others)| line_matches(line, first) && lines_match(others, rest)),
+    }
+}
+
+/// Matches one line against a pattern in which `...` is a wildcard.
+fn line_matches(said: &str, written: &str) -> bool {
+    let mut parts = written.split("...");
+    let Some(mut said) = parts.next().and_then(|first| said.strip_prefix(first)) else {
+        return false;
+    };
+    let mut parts = parts.peekable();
+    if parts.peek().is_none() {
+        return said.is_empty();
+    }
+    while let Some(part) = parts.next() {
+        if parts.peek().is_none() {
+            return said.ends_with(part);
+        }
+        let Some((_, after)) = said.split_once(part) else { return false };
+        said = after;
+    }
+    true
+}
+
+#[test]
+fn dots_stand_for_any_text() {
+    assert!(is_as_written(
+        "node 1  pid 77 resp x:7001\nready\n",
+        "node 1 pid ... resp ...:7001\nready"
+    ));
+    assert!(is_as_written("a\nb\nc\n", "a\n...\nc"));
+    assert!(is_as_written("a\n", "...\na\n..."));
+    assert!(!is_as_written("a\nb\n", "a"));
+    assert!(!is_as_written("node 2", "node 1 ..."));
+}

@@ -1,0 +1,395 @@
+//! I/O error injection, with each errno on each kind of file system call.
+//!
+//! The node either retries, or exits and is restarted, and loses no acknowledged write. It discards
+//! its state only on proven corruption.
+//!
+//! The node has no peers and its log has been truncated, so a discarded state would be lost
+//! permanently. The storage engine bypasses the project's disk trait, so the errors are injected by
+//! a preloaded library.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use crate::support::cluster::{Client, folder, until};
+use crate::support::harness::{figure, is_full, kontiki};
+
+const CALLS: [(&str, i32); 9] = [
+    ("open", 1),
+    ("read", 2),
+    ("write", 3),
+    ("sync", 4),
+    ("rename", 5),
+    ("unlink", 6),
+    ("truncate", 7),
+    ("mkdir", 8),
+    ("list", 9),
+];
+const ERRORS: [(&str, i32); 6] =
+    [("EMFILE", 24), ("EACCES", 13), ("ENOMEM", 12), ("EIO", 5), ("ENOSPC", 28), ("EDQUOT", 122)];
+const RENAME: i32 = 5;
+/// The cases of the small form: errors that could be mistaken for corruption, and full disks.
+const SMALL: [(&str, &str, When); 8] = [
+    ("open", "EMFILE", When::Opening),
+    ("open", "EACCES", When::Serving),
+    ("read", "EIO", When::Opening),
+    ("write", "ENOSPC", When::Serving),
+    ("sync", "EDQUOT", When::Serving),
+    ("rename", "ENOMEM", When::Serving),
+    ("unlink", "EACCES", When::Starting),
+    ("list", "EMFILE", When::Opening),
+];
+/// Value size. A few runs of the node then flush tables, which lets it truncate the log.
+const VALUE: usize = 100_000;
+
+/// The control file of the injection library; see `file_errors.c`.
+struct Plan(File);
+
+impl Plan {
+    fn new(path: &Path) -> Self {
+        let file = File::options().create(true).truncate(true).read(true).write(true).open(path);
+        let file = file.expect("a file");
+        file.set_len(4096).expect("room");
+        Self(file)
+    }
+
+    /// Makes `count` calls fail on paths that contain `part`, after letting `skip` of them succeed.
+    fn fail(&self, call: i32, error: i32, part: &str, skip: i32, count: i32) {
+        let numbers = [error, skip, count, 0];
+        let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_ne_bytes()).collect();
+        self.0.write_all_at(&bytes, 4).expect("room");
+        self.0.write_all_at(format!("{part}\0").as_bytes(), 20).expect("room");
+        self.0.write_all_at(&call.to_ne_bytes(), 0).expect("room");
+    }
+
+    fn end(&self) {
+        self.0.write_all_at(&[0; 4], 0).expect("room");
+    }
+
+    /// Returns the number of calls that have failed.
+    fn hits(&self) -> i32 {
+        let mut hits = [0; 4];
+        self.0.read_exact_at(&mut hits, 16).expect("its hits");
+        i32::from_ne_bytes(hits)
+    }
+}
+
+struct Tried {
+    dir: PathBuf,
+    library: PathBuf,
+    plan: Plan,
+    known: Known,
+}
+
+/// The writes so far.
+#[derive(Default)]
+struct Known {
+    acknowledged: Vec<String>,
+    next: usize,
+}
+
+/// The phase in which calls fail.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum When {
+    /// While startup opens the state.
+    Opening,
+    /// Elsewhere during startup.
+    Starting,
+    Serving,
+}
+
+/// An strace process that fails all renames. The engine's renames bypass libc, so the library
+/// cannot intercept them.
+struct Tracer {
+    strace: Child,
+    out: PathBuf,
+}
+
+impl Tracer {
+    fn new(process: u32, error: &str, out: PathBuf) -> Option<Self> {
+        const RENAMES: &str = "rename,renameat,renameat2";
+        let strace = Command::new("strace")
+            .args(["-f", "-q", "-e", &format!("trace={RENAMES}")])
+            .args(["-e", &format!("inject={RENAMES}:error={error}")])
+            .args(["-p", &process.to_string(), "-o"])
+            .arg(&out)
+            .stderr(Stdio::null())
+            .spawn();
+        let Ok(strace) = strace else {
+            assert!(!is_ci(), "there is no strace");
+            eprintln!("not tried: there is no `strace` to make renames fail");
+            return None;
+        };
+        let mut tracer = Self { strace, out };
+        until("the tracer", || {
+            let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
+            let is_there = !status.contains("TracerPid:\t0\n");
+            let has_ended = !matches!(tracer.strace.try_wait(), Ok(None));
+            (is_there || has_ended).then_some(())
+        });
+        Some(tracer)
+    }
+
+    fn hits(&self) -> i32 {
+        let said = fs::read_to_string(&self.out).unwrap_or_default();
+        i32::try_from(said.matches("(INJECTED)").count()).expect("few")
+    }
+}
+
+impl Drop for Tracer {
+    fn drop(&mut self) {
+        let _ = self.strace.kill();
+        let _ = self.strace.wait();
+    }
+}
+
+struct Node {
+    process: Child,
+    address: Option<String>,
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+impl Tried {
+    fn data(&self) -> PathBuf {
+        self.dir.join("node")
+    }
+
+    /// Starts a node on the directory. It may exit before it listens.
+    fn start(&self) -> Node {
+        let log = File::options().create(true).append(true).open(self.dir.join("log"));
+        let mut process = Command::new(kontiki())
+            .args(["node", "--id", "1", "--bootstrap", "--memory", "64MiB"])
+            .args(["--log-keep", "1MiB", "--segment-bytes", "1MiB", "--entry-bytes-max", "512KiB"])
+            .args(["--listen", "127.0.0.1:0", "--listen-grpc", "127.0.0.1:0"])
+            .args(["--listen-http", "127.0.0.1:0", "--dir"])
+            .arg(self.data())
+            .env("LD_PRELOAD", &self.library)
+            .env("KONTIKI_TEST_FAULTS", self.dir.join("plan"))
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(log.expect("a log"))
+            .spawn()
+            .expect("it starts");
+        let mut line = String::new();
+        let out = process.stdout.take().expect("a pipe");
+        BufReader::new(out).read_line(&mut line).expect("text");
+        let address = line.split_whitespace().nth(2).map(str::to_owned);
+        Node { process, address }
+    }
+
+    /// Starts a node that must come up, and returns it with a client.
+    fn serving(&self) -> (Node, Client) {
+        let node = self.start();
+        let address = node.address.as_ref();
+        let address = address.unwrap_or_else(|| panic!("it does not start:\n{}", self.log()));
+        let mut client = Client::new(address);
+        until("a leader", || client.run(&["GET", "nothing"]).ok());
+        (node, client)
+    }
+
+    /// Checks that all acknowledged writes are present, and that no state was discarded.
+    fn check(&self, client: &mut Client, what: &str) {
+        for key in &self.known.acknowledged {
+            let found = client.run(&["STRLEN", key]);
+            let expected = (key.len() + 1 + VALUE).to_string();
+            assert_eq!(found, Ok(Some(expected)), "{what}: {key} is lost\n{}", self.log());
+        }
+        assert_eq!(self.aside(), Vec::<String>::new(), "{what}\n{}", self.log());
+    }
+
+    /// Runs the node once with injected errors. Returns the number of failed calls, and whether the
+    /// node survived.
+    fn life(&mut self, (call, error, errno): (i32, &str, i32), when: When) -> (i32, bool) {
+        // Some errors are transient, and others persistent.
+        let count = if errno % 2 == 0 { 2 } else { 1 << 20 };
+        let mut tracer = None;
+        let node = match when {
+            When::Opening => {
+                self.plan.fail(call, errno, "/state/g", 2, count);
+                self.start()
+            }
+            When::Starting => {
+                self.plan.fail(call, errno, "/node/", errno % 7 * 5, count);
+                self.start()
+            }
+            When::Serving => {
+                let (node, _) = self.serving();
+                self.plan.fail(call, errno, "/state/g", 0, count);
+                if call == RENAME {
+                    tracer = Tracer::new(node.process.id(), error, self.dir.join("renames"));
+                }
+                node
+            }
+        };
+        let hits = || self.plan.hits() + tracer.as_ref().map_or(0, Tracer::hits);
+        // Write enough to trigger a flush.
+        let mut lived = false;
+        if let Some(address) = node.address.as_ref()
+            && let Some(mut client) = Client::try_new(address)
+        {
+            lived = true;
+            for round in 0..8 {
+                let is_enough = round > 1 && hits() > 0;
+                if is_enough || !lived {
+                    break;
+                }
+                lived = use_it(&mut self.known, &mut client, 6);
+            }
+        }
+        let hits = hits();
+        self.plan.end();
+        (hits, lived)
+    }
+
+    /// Returns the state's table files, including quarantined ones.
+    fn tables(&self) -> Vec<PathBuf> {
+        let folder = |path: &Path| fs::read_dir(path).expect("a folder").flatten();
+        let states = folder(&self.data().join("state")).map(|state| state.path());
+        let tables = states.filter(|path| path.is_dir()).map(|state| state.join("tables"));
+        let mut files: Vec<PathBuf> = tables
+            .flat_map(|tables| folder(&tables).collect::<Vec<_>>())
+            .map(|it| it.path())
+            .collect();
+        files.sort();
+        files
+    }
+
+    fn aside(&self) -> Vec<String> {
+        let names = fs::read_dir(self.data().join("state")).expect("the states");
+        let names =
+            names.map(|name| name.expect("a name").file_name().into_string().expect("text"));
+        names.filter(|name| name.ends_with(".damaged")).collect()
+    }
+
+    fn log(&self) -> String {
+        let text = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
+        let lines: Vec<&str> = text.lines().collect();
+        lines[lines.len().saturating_sub(40)..].join("\n")
+    }
+}
+
+/// Issues writes and reads. Returns whether the node survived.
+fn use_it(known: &mut Known, client: &mut Client, writes: usize) -> bool {
+    let value = "v".repeat(VALUE);
+    for _ in 0..writes {
+        known.next += 1;
+        let key = format!("key-{}", known.next);
+        match client.try_run(&["SET", &key, &format!("{key} {value}")]) {
+            Ok(Ok(_)) => known.acknowledged.push(key),
+            // The write was not acknowledged.
+            Ok(Err(_)) => {}
+            Err(_) => return false,
+        }
+        let other = known.next * 7919 % known.acknowledged.len().max(1);
+        let Some(other) = known.acknowledged.get(other) else { continue };
+        match client.try_run(&["GET", other]) {
+            Ok(Ok(found)) => {
+                let found = found.unwrap_or_default();
+                assert!(found.starts_with(&format!("{other} ")), "{other} has another value");
+            }
+            Ok(Err(_)) => {}
+            Err(_) => return false,
+        }
+    }
+    true
+}
+
+/// Returns whether this is CI, where missing tools are an error.
+fn is_ci() -> bool {
+    std::env::var_os("CI").is_some_and(|ci| ci == "true")
+}
+
+/// Builds the injection library. Returns `None` without a C compiler, except in CI.
+fn library(dir: &Path) -> Option<PathBuf> {
+    let (source, library) = (dir.join("file_errors.c"), dir.join("file_errors.so"));
+    fs::write(&source, include_str!("file_errors.c")).expect("room");
+    let built = Command::new("cc")
+        .args(["-shared", "-fPIC", "-O1", "-o"])
+        .args([&library, &source])
+        .arg("-ldl")
+        .status();
+    let is_built = cfg!(target_os = "linux") && built.is_ok_and(|status| status.success());
+    assert!(is_built || !is_ci(), "cc cannot build the library that makes calls fail");
+    is_built.then_some(library)
+}
+
+#[test]
+fn calls_on_files_that_fail_lose_nothing() {
+    let (_root, dir) = folder();
+    let Some(library) = library(&dir) else {
+        eprintln!("not tried: there is no `cc` to build the library that makes calls fail");
+        return;
+    };
+    let plan = Plan::new(&dir.join("plan"));
+    let mut tried = Tried { dir, library, plan, known: Known::default() };
+    let (node, mut client) = tried.serving();
+    assert!(use_it(&mut tried.known, &mut client, 60), "{}", tried.log());
+    // From here on, the state cannot be rebuilt from the log.
+    let first = tried.data().join("log").join(format!("segment-{:016x}.log", 1));
+    until("the end of the first segment", || (!first.exists()).then_some(()));
+    drop((node, client));
+
+    let (mut hits, mut ends) = (0, 0);
+    for (call, code) in CALLS {
+        for (error, errno) in ERRORS {
+            for when in [When::Opening, When::Starting, When::Serving] {
+                if !is_full() && !SMALL.contains(&(call, error, when)) {
+                    continue;
+                }
+                let (failed, lived) = tried.life((code, error, errno), when);
+                println!("{call} {error} {when:?}: {failed} times, lived: {lived}");
+                (hits, ends) = (hits + failed, ends + usize::from(!lived));
+                let (_node, mut client) = tried.serving();
+                tried.check(&mut client, &format!("{call} {error} {when:?}"));
+            }
+        }
+    }
+    assert!(hits > 0, "no call has failed");
+    figure("file-errors-calls", hits);
+    figure("file-errors-ends", ends);
+
+    // A flipped byte is real corruption, proven by the checksum. Corrupt all tables, since a killed
+    // node may leave an orphan that is never read.
+    let is_long = |table: &PathBuf| fs::metadata(table).is_ok_and(|about| about.len() > CHANGED);
+    let changed: Vec<PathBuf> = tried.tables().into_iter().filter(is_long).collect();
+    changed.iter().for_each(|table| change_a_byte(table));
+    {
+        let node = tried.start();
+        let mut client = node.address.as_ref().map(|address| Client::new(address));
+        until("the end of a state that is damaged", || {
+            for key in &tried.known.acknowledged {
+                let answer = client.as_mut().map(|client| client.try_run(&["GET", key]));
+                if !matches!(answer, Some(Ok(Ok(_)))) {
+                    client = None;
+                    break;
+                }
+            }
+            (tried.aside().len() == 1).then_some(())
+        });
+    }
+    // Undo the corruption. The node must then recover its state.
+    let was_changed =
+        |table: &&PathBuf| changed.iter().any(|one| one.file_name() == table.file_name());
+    tried.tables().iter().filter(was_changed).for_each(|table| change_a_byte(table));
+    let (_node, mut client) = tried.serving();
+    tried.check(&mut client, "a state comes back");
+}
+
+/// Offset of the corrupted byte in a table.
+const CHANGED: u64 = 100;
+
+/// Flips a byte of a table. A second call restores it.
+fn change_a_byte(table: &Path) {
+    let file = File::options().read(true).write(true).open(table).expect("a table");
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, CHANGED).expect("a byte");
+    file.write_all_at(&[byte[0] ^ 1], CHANGED).expect("a byte");
+}

@@ -1,0 +1,262 @@
+//! On-disk compatibility: the current version must open files written by earlier releases, without
+//! losing data.
+//!
+//! `tests/golden/version-1` (commit ea28346) and `version-2` (commit 3559ac7) are data directories
+//! of single-node clusters. Each was killed after slot migrations, with some writes in tables and
+//! some only in the log. `version-2.backup` is a backup of the second. `KONTIKI_REWRITE=1`
+//! regenerates them with the binaries from `cargo xtask released`.
+
+use std::fs::{self, File};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use crate::operations::upgrade::Release;
+use crate::support::cluster::{Client, Cluster, folder, until};
+use crate::support::harness::kontiki;
+
+/// The segment size recorded in the segment headers (docs/formats/log.md).
+const SEGMENT: u64 = 64 << 20;
+/// 1 January 2100.
+const FAR: &str = "4102444800000";
+
+pub(crate) fn golden(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
+}
+
+fn is_segment(file: &Path) -> bool {
+    file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("segment-"))
+}
+
+/// Copies a directory recursively, and calls `then` on each copied file.
+fn copy(from: &Path, to: &Path, then: &impl Fn(&Path)) {
+    fs::create_dir_all(to).expect("a folder");
+    for entry in fs::read_dir(from).expect("a folder") {
+        let path = entry.expect("an entry").path();
+        let to = to.join(path.file_name().expect("a name"));
+        if path.is_dir() {
+            copy(&path, &to, then);
+        } else {
+            fs::copy(&path, &to).expect("a file");
+            then(&to);
+        }
+    }
+}
+
+fn write(client: &mut Client, keys: std::ops::Range<usize>) {
+    for number in keys {
+        client.text(&["SET", &format!("key:{number}"), &format!("value {number}")]);
+        client.text(&["INCR", "count"]);
+    }
+}
+
+/// Returns a release's binary if the golden files are to be regenerated.
+fn rewriter(release: Release) -> Option<PathBuf> {
+    std::env::var_os("KONTIKI_REWRITE").and_then(|_| release.program())
+}
+
+fn rewrite_version_1(program: &Path) {
+    let (_root, dir) = folder();
+    let data = dir.join("data");
+    let first = Cluster::by(Command::new(program), 1, &data, &dir, 2);
+    write(&mut first.client(0), 0..100);
+    drop(first);
+    let second = Cluster::by(Command::new(program), 1, &data, &dir, 2);
+    second.cluster(0, &["move", "--slots", "0-1023", "--to", "2"]);
+    let mut client = second.client(0);
+    write(&mut client, 100..120);
+    client.text(&["SET", "goes", "in 2100", "PXAT", FAR]);
+    client.text(&["DEL", "key:7"]);
+    second.kill_all();
+    keep(&data, "version-1");
+}
+
+/// Saves a cluster's directory as golden files, trimming the trailing zeros of its segments.
+fn keep(data: &Path, name: &str) {
+    let _ = fs::remove_dir_all(golden(name));
+    copy(data, &golden(name), &|file| {
+        if is_segment(file) {
+            let bytes = fs::read(file).expect("a segment");
+            let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+            fs::write(file, &bytes[..end]).expect("a file");
+        } else if file.to_string_lossy().contains("/spare-") || file.ends_with("reserve") {
+            fs::remove_file(file).expect("a file");
+        }
+    });
+}
+
+/// Copies a golden directory into `dir`, verifies it, and starts it.
+fn open(name: &str, dir: &Path) -> Cluster {
+    let data = dir.join("data");
+    copy(&golden(name), &data, &|file| {
+        if is_segment(file) {
+            let file = File::options().write(true).open(file).expect("a segment");
+            file.set_len(SEGMENT).expect("space");
+        }
+    });
+    let verify = Command::new(kontiki()).arg("verify").arg(data.join("node-1")).output();
+    let verify = verify.expect("it runs");
+    assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stdout));
+    Cluster::of_nodes(1, &data, dir, 2)
+}
+
+#[test]
+fn a_store_of_version_1_is_opened_and_has_everything() {
+    if let Some(program) = rewriter(Release::First) {
+        rewrite_version_1(&program);
+    }
+    let (_root, dir) = folder();
+    let store = open("version-1", &dir);
+    let mut client = store.client(0);
+    for number in (0..120).filter(|number| *number != 7) {
+        assert_eq!(client.text(&["GET", &format!("key:{number}")]), format!("value {number}"));
+    }
+    assert_eq!(client.run(&["GET", "key:7"]), Ok(None));
+    assert_eq!(client.text(&["PEXPIRETIME", "goes"]), FAR);
+    assert_eq!(client.text(&["DBSIZE"]), "121");
+    assert_eq!(client.text(&["INCR", "count"]), "121");
+    let slots = store.cluster(0, &["slots"]);
+    assert!(slots.contains("0-1023"), "{slots}");
+}
+
+/// Version 2 writes that are flushed to tables, followed by those that stay in the log.
+const BEFORE_RESTART: [&str; 9] = [
+    "SET text hello",
+    "SET goes later PXAT 4102444800000",
+    "RPUSH list a b",
+    "SADD set 7",
+    "HSET hash field value",
+    "ZADD sorted 1.5 a",
+    "XADD stream 1-1 field value",
+    "PFADD distinct a b c",
+    "ACL SETUSER app on >secret ~app:* +@all",
+];
+const AFTER_RESTART: [&str; 9] = [
+    "RPUSH list c",
+    "ZADD sorted -2 b",
+    "XGROUP CREATE stream workers 0",
+    "XREADGROUP GROUP workers me STREAMS stream >",
+    "HSET large:hash 5 changed",
+    "MSET a 1 b 2 c 3",
+    "ACL SETUSER app ~hash",
+    "SELECT 9",
+    "HSET hash field other",
+];
+
+/// Writes collections that are stored in pages, and a key that only scripts of version 2 could write.
+const LARGE: &str = "
+    for at = 1, 600 do
+        redis.call('HSET', 'large:hash', at, string.rep('v', 30))
+        redis.call('ZADD', 'large:sorted', at, 'member' .. at)
+        redis.call('RPUSH', 'large:list', string.rep('e', 30) .. at)
+    end
+    return redis.call('SET', string.rep('k', 62000), 'overlong')";
+
+const LIBRARY: &str = "#!lua name=golden\n\
+    redis.register_function('read', function(keys) return redis.call('GET', keys[1]) end)";
+
+/// Reads and their expected replies, with one line per element.
+const EXPECTED: [(&str, &str); 22] = [
+    ("DBSIZE", "15"),
+    ("GET text", "hello"),
+    ("PEXPIRETIME goes", FAR),
+    ("LRANGE list 0 -1", "a\nb\nc"),
+    ("SMEMBERS set", "7"),
+    ("ZRANGE sorted 0 -1 WITHSCORES", "b\n-2\na\n1.5"),
+    ("XRANGE stream - +", "1-1\nfield\nvalue"),
+    ("XPENDING stream workers", "1\n1-1\n1-1\nme\n1"),
+    ("PFCOUNT distinct", "3"),
+    ("MGET a b c", "1\n2\n3"),
+    ("HLEN large:hash", "600"),
+    ("HGET large:hash 5", "changed"),
+    ("ZRANK large:sorted member600", "599"),
+    ("LLEN large:list", "600"),
+    ("LINDEX large:list 300", "eeeeeeeeeeeeeeeeeeeeeeeeeeeeee301"),
+    ("FCALL read 1 text", "hello"),
+    ("SELECT 9", "OK"),
+    ("DBSIZE", "1"),
+    ("HGET hash field", "other"),
+    ("SELECT 0", "OK"),
+    ("AUTH app secret", "OK"),
+    ("HGET hash field", "value"),
+];
+
+fn line(client: &mut Client, line: &str) -> String {
+    let reply = client.run(&line.split(' ').collect::<Vec<_>>());
+    reply.unwrap_or_else(|error| panic!("{line}: {error}")).unwrap_or_default()
+}
+
+fn succeeds(command: &mut Command) {
+    let output = command.output().expect("it runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn rewrite_version_2(program: &Path) {
+    let (_root, dir) = folder();
+    let data = dir.join("data");
+    let first = Cluster::by(Command::new(program), 1, &data, &dir, 2);
+    let mut client = first.client(0);
+    BEFORE_RESTART.iter().for_each(|write| drop(line(&mut client, write)));
+    client.text(&["EVAL", LARGE, "0"]);
+    client.text(&["FUNCTION", "LOAD", LIBRARY]);
+    // A group flushes its tables soon after it has deleted the keys of migrated slots.
+    first.cluster(0, &["move", "--slots", "4096-8191", "--to", "2"]);
+    first.cluster(0, &["move", "--slots", "12288-16383", "--to", "1"]);
+    until("the tables of both groups", || {
+        thread::sleep(Duration::from_millis(100));
+        let groups = fs::read_dir(data.join("node-1/state")).ok()?.flatten();
+        (groups.filter(|group| group.path().join("current").exists()).count() >= 2).then_some(())
+    });
+    drop(first);
+    let second = Cluster::by(Command::new(program), 1, &data, &dir, 2);
+    second.cluster(0, &["move", "--slots", "0-1023", "--to", "2"]);
+    let mut client = second.client(0);
+    AFTER_RESTART.iter().for_each(|write| drop(line(&mut client, write)));
+    let backup = ["backup", "--force", "--addr", &second.nodes[0].grpc];
+    succeeds(Command::new(program).args(backup).arg(golden("version-2.backup")));
+    check_version_2(&second);
+    second.kill_all();
+    keep(&data, "version-2");
+}
+
+fn check_version_2(store: &Cluster) {
+    let mut client = store.client(0);
+    assert!(client.text(&["KEYS", "kk*"]) == "k".repeat(62_000), "the overlong key");
+    for (read, expected) in EXPECTED {
+        assert_eq!(line(&mut client, read), expected, "{read}");
+    }
+    let refusal = client.run(&["GET", "text"]).expect_err("not a key of the user");
+    assert!(refusal.starts_with("NOPERM"), "{refusal}");
+}
+
+/// Restores a backup into a new store with a different number of groups.
+fn check_restored(backup: &Path) {
+    let (_root, dir) = folder();
+    let store = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
+    succeeds(Command::new(kontiki()).args(["restore", "--addr", &store.nodes[0].grpc]).arg(backup));
+    check_version_2(&store);
+}
+
+#[test]
+fn a_store_and_a_backup_of_version_2_have_everything() {
+    if let Some(program) = rewriter(Release::Second) {
+        rewrite_version_2(&program);
+    }
+    let (_root, dir) = folder();
+    let store = open("version-2", &dir);
+    check_version_2(&store);
+    let slots = store.cluster(0, &["slots"]);
+    assert!(slots.contains("0-1023"), "{slots}");
+    for name in ["log", "state"] {
+        let mode = dir.join("data/node-1").join(name).metadata().expect("a directory").mode();
+        assert_eq!(mode & 0o007, 0, "{name} is world-readable");
+    }
+    check_restored(&golden("version-2.backup"));
+
+    // A new backup of the old store must also keep the overlong key, the users and the functions.
+    let backup = dir.join("store.backup");
+    succeeds(Command::new(kontiki()).args(["backup", "--addr", &store.nodes[0].grpc]).arg(&backup));
+    check_restored(&backup);
+}

@@ -1,0 +1,359 @@
+//! A three-host deployment with TLS, set up with the commands and settings in `docs/security.md`.
+//!
+//! The full form gives each host its own network namespace, which requires root and iproute2. The
+//! small form uses 127.0.0.1, 127.0.0.2 and 127.0.0.3.
+
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+
+use tempfile::TempDir;
+
+use crate::support::cluster::{LIMIT, until};
+use crate::support::harness::{is_full, kontiki};
+
+/// Returns the page's code blocks in the given language, in order.
+fn blocks(kind: &str) -> Vec<String> {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/security.md");
+    let page = fs::read_to_string(path).expect("the page");
+    let begin = format!("```{kind}\n");
+    page.split(&begin)
+        .skip(1)
+        .filter_map(|rest| rest.split("```").next())
+        .map(str::to_owned)
+        .collect()
+}
+
+fn succeeds(command: &mut Command) -> String {
+    let Output { status, stdout, stderr } = command.output().expect("it runs");
+    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+    assert!(status.success(), "{command:?}: {out}{err}");
+    out.into_owned()
+}
+
+fn shell(script: &str, folder: &Path, host: &Host) {
+    let mut command = Command::new("sh");
+    command.args(["-ec", script]).current_dir(folder);
+    succeeds(command.env("NODE", host.name()).env("ADDRESS", &host.address));
+}
+
+struct Host {
+    id: usize,
+    address: String,
+    /// The name of its network namespace, in the full form.
+    network: Option<String>,
+    folder: PathBuf,
+    node: Option<Child>,
+}
+
+impl Host {
+    fn name(&self) -> String {
+        format!("node{}", self.id)
+    }
+
+    /// Returns a command that runs on this host.
+    fn command(&self, program: &Path) -> Command {
+        match &self.network {
+            None => Command::new(program),
+            Some(network) => {
+                let mut command = Command::new("ip");
+                command.args(["netns", "exec", network]).arg(program);
+                command
+            }
+        }
+    }
+
+    fn file(&self) -> PathBuf {
+        self.folder.join("kontiki.toml")
+    }
+
+    /// Runs a CLI command on this host, configured only by the node's configuration file.
+    fn kontiki(&self, arguments: &[&str]) -> Output {
+        let mut command = self.command(&kontiki());
+        command.args(arguments).arg("--config").arg(self.file()).output().expect("it runs")
+    }
+
+    /// Like [`Host::kontiki`], but retries until the command succeeds.
+    fn done(&self, arguments: &[&str]) -> String {
+        let mut last = String::new();
+        let begun = std::time::Instant::now();
+        while begun.elapsed() < LIMIT / 3 {
+            let output = self.kontiki(arguments);
+            if output.status.success() {
+                return String::from_utf8_lossy(&output.stdout).into_owned();
+            }
+            last = String::from_utf8_lossy(&output.stderr).into_owned();
+        }
+        panic!("{arguments:?} on host {}: {last}\n{}", self.id, self.log());
+    }
+
+    fn start(&mut self, arguments: &[&str]) {
+        let log = File::options().create(true).append(true).open(self.folder.join("log"));
+        let mut command = self.command(&kontiki());
+        command.args(["node", "--config"]).arg(self.file()).args(arguments);
+        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("a log"));
+        self.node = Some(command.spawn().expect("it starts"));
+    }
+
+    fn signal(&self, signal: &str) {
+        let node = self.node.as_ref().expect("it runs");
+        succeeds(Command::new("kill").args([signal, &node.id().to_string()]));
+    }
+
+    fn stop(&mut self) {
+        if let Some(mut node) = self.node.take() {
+            let _ = Command::new("kill").arg(node.id().to_string()).status();
+            let _ = node.wait();
+        }
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(self.folder.join("log")).unwrap_or_default()
+    }
+
+    /// Sends SIGHUP, and returns the resulting log line.
+    fn reload(&self) -> String {
+        let before = self.log().len();
+        self.signal("-HUP");
+        until("a line about SIGHUP", || {
+            let log = self.log();
+            let line = log[before..].lines().find(|line| line.contains("SIGHUP: "))?;
+            log.ends_with('\n').then(|| line.to_owned())
+        })
+    }
+
+    /// Returns the serial number of the certificate that the node presents on a port.
+    fn shown_at(&self, port: u16) -> String {
+        let script = format!(
+            "openssl s_client -connect {}:{port} -alpn h2 </dev/null 2>/dev/null | openssl x509 \
+             -noout -serial",
+            self.address
+        );
+        succeeds(self.command(Path::new("sh")).args(["-c", &script]))
+    }
+}
+
+struct Hosts {
+    all: Vec<Host>,
+    port: u16,
+    authority: PathBuf,
+    hub: Option<String>,
+    _root: TempDir,
+}
+
+/// Returns a base port whose derived ports are also free. They are below the ephemeral range, so no
+/// outgoing connection takes one before a node binds it.
+fn free_ports() -> u16 {
+    let random = RandomState::new();
+    let is_free = |port| {
+        (1..=3).all(|host| std::net::TcpListener::bind((format!("127.0.0.{host}"), port)).is_ok())
+    };
+    let mut ports =
+        (0..1000_u32).map(|attempt| 10_240 + (random.hash_one(attempt) % 22_000) as u16);
+    let is_base = |port: &u16| [0, 100, 200, 400].iter().all(|above| is_free(port + above));
+    ports.find(is_base).expect("free ports")
+}
+
+fn ip(arguments: &str) {
+    succeeds(Command::new("ip").args(arguments.split(' ')));
+}
+
+impl Hosts {
+    fn new() -> Self {
+        let root = tempfile::tempdir().expect("a folder");
+        let number = std::process::id();
+        let hub = is_full().then(|| format!("kontiki-{number}"));
+        if let Some(hub) = &hub {
+            ip(&format!("netns add {hub}"));
+            ip(&format!("-n {hub} link add bridge type bridge"));
+            ip(&format!("-n {hub} link set bridge up"));
+        }
+        let host = |id: usize| Host {
+            id,
+            address: if hub.is_some() { format!("10.77.0.{id}") } else { format!("127.0.0.{id}") },
+            network: hub.as_ref().map(|hub| format!("{hub}-{id}")),
+            folder: root.path().join(format!("host-{id}")),
+            node: None,
+        };
+        let all: Vec<Host> = (1..=3).map(host).collect();
+        for host in &all {
+            fs::create_dir(&host.folder).expect("a folder");
+            if let (Some(hub), Some(own)) = (&hub, &host.network) {
+                let (id, address) = (host.id, &host.address);
+                ip(&format!("netns add {own}"));
+                ip(&format!("-n {own} link add eth0 type veth peer name port{id} netns {hub}"));
+                ip(&format!("-n {hub} link set port{id} master bridge up"));
+                ip(&format!("-n {own} address add {address}/24 dev eth0"));
+                ip(&format!("-n {own} link set eth0 up"));
+                ip(&format!("-n {own} link set lo up"));
+            }
+        }
+        let authority = root.path().join("authority");
+        fs::create_dir(&authority).expect("a folder");
+        let port = if hub.is_some() { 7001 } else { free_ports() };
+        Self { all, port, authority, hub, _root: root }
+    }
+
+    /// Follows the page: creates a CA, a certificate per host, a password and a cluster secret.
+    fn guard(&self) {
+        let [authority, certificate, secrets, ..] = &blocks("sh")[..] else {
+            panic!("the page has changed")
+        };
+        shell(authority, &self.authority, &self.all[0]);
+        shell(secrets, &self.authority, &self.all[0]);
+        for host in &self.all {
+            self.certify(certificate, host);
+            for file in ["authority.pem", "password", "secret"] {
+                fs::copy(self.authority.join(file), host.folder.join(file)).expect("copied");
+            }
+            let guards = blocks("toml").swap_remove(0);
+            let guards = guards.replace("/etc/kontiki", &host.folder.display().to_string());
+            let (id, address, port) = (host.id, &host.address, self.port);
+            let peers = self.all.iter().filter(|peer| peer.id != id);
+            let peers: Vec<String> = peers
+                .map(|peer| format!("\"{}={}:{}\"", peer.id, peer.address, port + 100))
+                .collect();
+            let own = format!(
+                "id = {id}\ndir = \"{}\"\nlisten = \"{address}:{port}\"\ntls-listen = \
+                 \"{address}:{}\"\npeer = [{}]\nmemory = \"32MiB\"\n",
+                host.folder.join("data").display(),
+                port + 400,
+                peers.join(", ")
+            );
+            fs::write(host.file(), own + &guards).expect("written");
+        }
+    }
+
+    /// Issues and installs a host's certificate.
+    fn certify(&self, script: &str, host: &Host) {
+        shell(script, &self.authority, host);
+        for (from, to) in [("pem", "node.pem"), ("key", "node.key")] {
+            let made = self.authority.join(format!("{}.{from}", host.name()));
+            fs::copy(made, host.folder.join(to)).expect("copied");
+        }
+    }
+
+    fn all_alive(&self, by: usize) {
+        until("all nodes to hear each other", || {
+            let status = self.all[by].done(&["cluster", "status"]);
+            (status.matches("  alive  ").count() == 3).then_some(())
+        });
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        self.all.iter_mut().for_each(Host::stop);
+        let networks = self.all.iter().filter_map(|host| host.network.as_ref()).chain(&self.hub);
+        for network in networks {
+            let _ = Command::new("ip").args(["netns", "del", network]).status();
+        }
+    }
+}
+
+#[test]
+fn three_hosts_with_tls_are_run_by_the_docs_alone() {
+    if Command::new("openssl").arg("version").output().is_err() {
+        return crate::support::harness::skipped("openssl is not installed");
+    }
+    let mut hosts = Hosts::new();
+    hosts.guard();
+    hosts.all.iter_mut().for_each(|host| host.start(&["--bootstrap"]));
+    hosts.all[0].done(&["set", "k", "v"]);
+    assert_eq!(hosts.all[1].done(&["get", "k"]), "v\n");
+    hosts.all_alive(2);
+    let backup = hosts.all[1].folder.join("backup").display().to_string();
+    assert!(hosts.all[1].done(&["backup", &backup]).contains("1 keys"));
+    redis_cli_speaks_tls(&hosts);
+    a_secret_changes(&mut hosts);
+    a_certificate_changes(&hosts);
+    replicas_come_and_go(&mut hosts);
+    assert_eq!(hosts.all[2].done(&["get", "k"]), "v\n");
+}
+
+/// Checks TLS with `redis-cli`, if one with TLS support is installed.
+fn redis_cli_speaks_tls(hosts: &Hosts) {
+    let host = &hosts.all[1];
+    let help = Command::new("redis-cli").arg("--help").output();
+    if !help.is_ok_and(|help| [help.stdout, help.stderr].concat().windows(5).any(|w| w == b"--tls"))
+    {
+        return crate::support::harness::skipped("no redis-cli that speaks TLS");
+    }
+    let password = fs::read_to_string(host.folder.join("password")).expect("a password");
+    let cli = |arguments: &[&str]| {
+        let mut command = host.command(Path::new("redis-cli"));
+        command.args(["--tls", "--cacert"]).arg(host.folder.join("authority.pem"));
+        command.args(["-h", &host.address, "-p", &(hosts.port + 400).to_string()]);
+        succeeds(command.env("REDISCLI_AUTH", password.trim()).args(arguments))
+    };
+    assert_eq!(cli(&["GET", "k"]), "v\n");
+    let nodes = cli(&["CLUSTER", "NODES"]);
+    assert!(nodes.contains(&format!("{}:{}@", host.address, hosts.port + 400)), "{nodes}");
+}
+
+/// Rotates the secret and the password, restarting nodes in the middle of the rotation.
+fn a_secret_changes(hosts: &mut Hosts) {
+    let scripts = blocks("sh");
+    let is_of = |script: &&String, begin: &str| script.starts_with(begin);
+    let first = scripts.iter().find(|script| is_of(script, "cp -p secret")).expect("on the page");
+    let second = scripts.iter().find(|script| is_of(script, "rm secret.old")).expect("on the page");
+    for (round, script) in [first, second].into_iter().enumerate() {
+        let script = script.replace("systemctl reload kontiki\n", "");
+        for place in 0..3 {
+            let host = &hosts.all[place];
+            fs::write(host.folder.join("secret.new"), "a new secret\n").expect("written");
+            fs::write(host.folder.join("password.new"), "a new password\n").expect("written");
+            shell(&script, &host.folder, host);
+            shell(&script.replace("secret", "password"), &host.folder, host);
+            let said = host.reload();
+            let expected = "reloaded: the client password, the cluster secret";
+            assert!(said.contains(expected), "{said}");
+            if place == round {
+                let behind = &mut hosts.all[2];
+                behind.stop();
+                behind.start(&[]);
+                hosts.all_alive(0);
+                hosts.all_alive(2);
+            }
+        }
+    }
+    hosts.all_alive(1);
+}
+
+fn a_certificate_changes(hosts: &Hosts) {
+    let (host, certificate) = (&hosts.all[0], &blocks("sh")[1]);
+    let ports = [hosts.port + 100, hosts.port + 400];
+    let before = ports.map(|port| host.shown_at(port));
+    hosts.certify(certificate, host);
+    assert!(host.reload().contains("reloaded: the certificate"));
+    let after = ports.map(|port| host.shown_at(port));
+    assert!(before[0] != after[0] && before[1] != after[1], "{before:?} {after:?}");
+    // The node must not load a certificate that its peers would reject.
+    let foreign = host.folder.join("foreign");
+    fs::create_dir(&foreign).expect("a folder");
+    shell(&blocks("sh")[0], &foreign, host);
+    shell(certificate, &foreign, host);
+    fs::copy(foreign.join("node1.pem"), host.folder.join("node.pem")).expect("copied");
+    fs::copy(foreign.join("node1.key"), host.folder.join("node.key")).expect("copied");
+    let said = host.reload();
+    assert!(said.contains("stay as they were") && said.contains("not signed by"), "{said}");
+    assert_eq!(ports.map(|port| host.shown_at(port)), after);
+    hosts.certify(certificate, host);
+    host.reload();
+}
+
+fn replicas_come_and_go(hosts: &mut Hosts) {
+    hosts.all[0].done(&["cluster", "remove-replica", "--node", "3"]);
+    let voters = hosts.all[1].done(&["cluster", "add-replica", "--node", "3"]);
+    assert!(voters.contains("[1, 2, 3]"), "{voters}");
+    // Replace a host that has lost its disk.
+    let entry = format!("{}:{}", hosts.all[0].address, hosts.port + 100);
+    let lost = &mut hosts.all[1];
+    lost.signal("-KILL");
+    lost.stop();
+    fs::remove_dir_all(lost.folder.join("data")).expect("removed");
+    lost.start(&["--join", &entry]);
+    let said = hosts.all[0].done(&["cluster", "readmit", "--node", "2"]);
+    assert!(said.contains("node 2 is a voter again"), "{said}");
+}

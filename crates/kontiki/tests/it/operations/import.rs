@@ -1,0 +1,268 @@
+//! `kontiki import` from an RDB file and from a live redis-server, compared key by key.
+//!
+//! `tests/golden/rdb` holds files saved by newer servers after running `commands.txt`, of which
+//! each server supports a subset.
+
+use std::path::Path;
+use std::process::{Command, Output};
+
+use crate::operations::golden::golden;
+use crate::redis::administration::{Client, Redis};
+use crate::support::cluster::{Cluster, folder};
+use crate::support::harness::{amount, kontiki};
+
+/// Creates keys of all types: several with an expiry, some in other databases, and one large key
+/// per type.
+const FILL: &str = "
+    local count, large = tonumber(ARGV[1]), tonumber(ARGV[2])
+    for at = 1, count do
+        local many = at == 1 and large or at % 9 + 1
+        redis.call('SET', 'string:' .. at, string.rep('v', at % 50) .. at)
+        for one = 1, many do
+            redis.call('RPUSH', 'list:' .. at, one .. string.rep('x', at % 70))
+            redis.call('SADD', 'set:' .. at, at % 2 == 0 and one or 'm' .. one)
+            redis.call('HSET', 'hash:' .. at, 'f' .. one, one)
+            redis.call('ZADD', 'zset:' .. at, one / 4, 'm' .. one)
+            redis.call('XADD', 'stream:' .. at, one .. '-1', 'f', one)
+        end
+        redis.call('XGROUP', 'CREATE', 'stream:' .. at, 'g', '0')
+        redis.call('XREADGROUP', 'GROUP', 'g', 'me', 'COUNT', 1, 'STREAMS', 'stream:' .. at, '>')
+        if at % 3 == 0 then redis.call('PEXPIRE', 'hash:' .. at, 9000000) end
+    end
+    redis.call('SELECT', 5)
+    redis.call('SET', 'other', 'database')
+    return redis.status_reply('filled')";
+
+const TYPES: [(&str, &[&str]); 6] = [
+    ("string", &["GET", "KEY"]),
+    ("list", &["LRANGE", "KEY", "0", "-1"]),
+    ("set", &["SMEMBERS", "KEY"]),
+    ("hash", &["HGETALL", "KEY"]),
+    ("zset", &["ZRANGE", "KEY", "0", "-1", "WITHSCORES"]),
+    ("stream", &["XRANGE", "KEY", "-", "+"]),
+];
+
+fn import(from: &str, cluster: &Cluster, more: &[&str]) -> Output {
+    let mut command = Command::new(kontiki());
+    command.args(["import", from, "--addr", &cluster.nodes[0].grpc]).args(more);
+    command.output().expect("it runs")
+}
+
+fn imported(output: &Output) -> String {
+    let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    assert!(output.status.success(), "{}", said(&output.stderr));
+    said(&output.stdout)
+}
+
+/// Returns a command's reply in a server-independent order.
+fn answer(client: &mut Client, command: &[&str], kind: &str) -> Vec<String> {
+    let mut answer = client.ask(command);
+    if kind == "set" {
+        answer.sort();
+    }
+    if kind == "hash" {
+        let pairs = answer.split_off(1);
+        let mut pairs: Vec<_> = pairs.chunks(2).map(<[String]>::to_vec).collect();
+        pairs.sort();
+        answer.extend(pairs.concat());
+    }
+    answer
+}
+
+fn compare(redis: &Redis, cluster: &Cluster, count: usize) {
+    let mut clients = [Client::new(&redis.address), Client::new(&cluster.nodes[1].resp)];
+    for at in 1..=count {
+        for (kind, command) in TYPES {
+            let key = format!("{kind}:{at}");
+            let command: Vec<_> =
+                command.iter().map(|word| if *word == "KEY" { &key } else { *word }).collect();
+            let [theirs, ours] = clients.each_mut().map(|client| answer(client, &command, kind));
+            assert!(theirs.len() > 1 || kind == "string", "{key} is empty");
+            assert_eq!(ours, theirs, "{key}");
+        }
+        let (stream, hash) = (format!("stream:{at}"), format!("hash:{at}"));
+        let pending = ["XPENDING", &stream, "g"];
+        let [theirs, ours] = clients.each_mut().map(|client| client.ask(&pending));
+        assert_eq!(ours, theirs, "{stream}");
+        let [theirs, ours] =
+            clients.each_mut().map(|client| client.ask(&["TTL", &hash]) != [":-1"]);
+        assert_eq!(ours, theirs, "the expiry of {hash}");
+    }
+    clients.iter_mut().for_each(|client| assert_eq!(client.ask(&["SELECT", "5"]), ["+OK"]));
+    let [theirs, ours] = clients.each_mut().map(|client| client.ask(&["GET", "other"]));
+    assert_eq!(ours, theirs);
+}
+
+#[test]
+fn the_keys_of_a_redis_are_taken_from_its_file_and_from_itself() {
+    let Some(redis) = Redis::start() else { return };
+    let (count, large) = (amount(170_000, 150), amount(1_000_000, 20_000));
+    let mut client = Client::new(&redis.address);
+    let filled = client.ask(&["EVAL", FILL, "0", &count.to_string(), &large.to_string()]);
+    assert_eq!(filled, ["+filled"]);
+    assert_eq!(client.ask(&["SAVE"]), ["+OK"]);
+    let dump = redis.folder.path().join("dump.rdb");
+    let (_folder, dir) = folder();
+    let cluster = Cluster::up(&dir, 2);
+
+    let file = std::fs::read(&dump).expect("a file");
+    let (cut, altered) = (dir.join("cut.rdb"), dir.join("altered.rdb"));
+    std::fs::write(&cut, &file[..file.len() / 2]).expect("written");
+    let middle = file.len() / 2;
+    let other = [&file[..middle], &[file[middle] ^ 1], &file[middle + 1..]].concat();
+    std::fs::write(&altered, other).expect("written");
+    for path in [&cut, &altered] {
+        let refused = import(&path.display().to_string(), &cluster, &[]);
+        assert!(!refused.status.success(), "{}", path.display());
+    }
+
+    let keys = format!("{} keys are imported, 0 left out", 6 * count + 1);
+    let said = imported(&import(&dump.display().to_string(), &cluster, &[]));
+    assert!(said.contains(&keys), "{said}");
+    compare(&redis, &cluster, count);
+    let url = format!("redis://{}", redis.address);
+    let refused = import(&url, &cluster, &[]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--replace"));
+    assert_eq!(Client::new(&cluster.nodes[0].resp).ask(&["FLUSHALL"]), ["+OK"]);
+    let said = imported(&import(&url, &cluster, &[]));
+    assert!(said.contains(&keys), "{said}");
+    compare(&redis, &cluster, count);
+}
+
+fn one_node(dir: &Path) -> Cluster {
+    Cluster::of_nodes(1, &dir.join("data"), dir, 2)
+}
+
+/// Asserts that an import failed because of skipped items, and returns them.
+fn left_out(output: &Output) -> Vec<String> {
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && errors.contains("--allow-partial"), "{errors}");
+    let said = String::from_utf8_lossy(&output.stdout);
+    let lines = said.lines().filter_map(|line| line.strip_prefix("left out: "));
+    let mut lines: Vec<_> = lines.map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+#[test]
+fn files_of_later_servers_are_imported_and_what_cannot_be_stored_is_listed() {
+    let (_folder, dir) = folder();
+    let store = one_node(&dir);
+    let mut client = store.client(0);
+    for (name, idempotent) in [("redis-7.4", "1"), ("redis-8.8", "2"), ("valkey-9.1", "1")] {
+        let file = golden(&format!("rdb/{name}.rdb")).display().to_string();
+        let expiring = "a hash with fields that have their own expiry";
+        let mut expected = vec![("ttl:large", expiring), ("ttl:small", expiring)];
+        if name == "redis-8.8" {
+            expected.insert(0, ("array", "a value of the type array"));
+            expected.push(("vectors", "a value of the module type vectorset"));
+        }
+        let line = |(key, why): &(&str, &str)| format!("key \"{key}\" of database 0: {why}");
+        let expected: Vec<_> = expected.iter().map(line).collect();
+        assert_eq!(left_out(&import(&file, &store, &["--check"])), expected, "{name}");
+        assert_eq!(left_out(&import(&file, &store, &[])), expected, "{name}");
+        let owner = if name == "redis-8.8" { "\n1\nme\n1" } else { "me\n2" };
+        for (read, reply) in [
+            ("DBSIZE", "9"),
+            ("GET text", "hello"),
+            ("PEXPIRETIME expiring", "4102444800000"),
+            ("LRANGE list 0 -1", "a\n2\nc"),
+            ("SMEMBERS set", "7"),
+            ("ZRANGE zset 0 -1 WITHSCORES", "a\n1.5\nb\ninf"),
+            ("HGETALL hash", "a\n1"),
+            ("HGETALL persisted", "a\n1"),
+            ("XLEN idempotent", idempotent),
+            ("XPENDING stream g", &format!("2\n1-1\n2-1\n{owner}")),
+            ("XAUTOCLAIM stream g you 0 0 JUSTID", "0-0\n1-1\n2-1\n"),
+            ("SELECT 5", "OK"),
+            ("GET other", "database"),
+            ("SELECT 0", "OK"),
+        ] {
+            assert_eq!(client.text(&read.split(' ').collect::<Vec<_>>()), reply, "{name}: {read}");
+        }
+        let said = imported(&import(&file, &store, &["--replace", "--allow-partial"]));
+        assert!(said.contains(&expected[0]) && said.contains("10 keys are imported"), "{said}");
+        client.text(&["FLUSHALL"]);
+    }
+
+    // RDB files before version 5 have no checksum.
+    let old = dir.join("old.rdb");
+    for (version, is_whole) in [(1, true), (4, true), (5, false)] {
+        let header = format!("REDIS{version:04}");
+        std::fs::write(&old, [header.as_bytes(), b"\xfe\0\0\x01k\x01v\xff"].concat())
+            .expect("a file");
+        let output = import(&old.display().to_string(), &store, &[]);
+        assert_eq!(output.status.success(), is_whole, "version {version}");
+        assert_eq!(client.text(&["DEL", "k"]), u8::from(is_whole).to_string());
+    }
+}
+
+/// Writes one importable key, and one key for each reason to skip it.
+const MISFITS: &str = r"
+    redis.call('SET', 'fits', 1)
+    redis.call('SET', string.rep('k', 60001), 1)
+    redis.call('SETRANGE', 'long string', 9000000, 'x')
+    redis.call('RPUSH', 'long element', string.rep('x', 9000000))
+    for _, database in ipairs({'\1', '\16', '\17'}) do
+        redis.call('SET', '\255db\254\253' .. database .. 'users', 1)
+    end
+    return redis.status_reply('filled')";
+
+#[test]
+fn keys_that_are_too_long_or_reserved_are_listed_and_alias_nothing() {
+    let Some(redis) = Redis::start() else { return };
+    let mut source = Client::new(&redis.address);
+    assert_eq!(source.ask(&["EVAL", MISFITS, "0"]), ["+filled"]);
+    let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
+    assert_eq!(source.ask(&["FUNCTION", "LOAD", library]), ["$lib"]);
+    assert_eq!(source.ask(&["SAVE"]), ["+OK"]);
+    let (_folder, dir) = folder();
+    let store = one_node(&dir);
+    let mut client = store.client(0);
+    client.text(&["ACL", "SETUSER", "app", "on"]);
+    let file = redis.folder.path().join("dump.rdb").display().to_string();
+    for from in [file, format!("redis://{}", redis.address)] {
+        let lines = left_out(&import(&from, &store, &[]));
+        let count = |word| lines.iter().filter(|line| line.contains(word)).count();
+        let counts = ["FUNCTION LOAD", "kkk", "long string", "long element", "reserved"].map(count);
+        assert_eq!((counts, lines.len()), ([1, 1, 1, 1, 3], 7), "{lines:?}");
+        assert_eq!(client.text(&["ACL", "USERS"]), "app\ndefault");
+        assert_eq!(client.text(&["KEYS", "*"]), "fits");
+        let keyspace = client.text(&["INFO", "keyspace"]);
+        assert!(!keyspace.contains("db1"), "{keyspace}");
+        client.text(&["FLUSHALL"]);
+    }
+}
+
+#[test]
+fn a_mirror_deletes_what_the_source_has_deleted() {
+    let Some(redis) = Redis::start() else { return };
+    let (_folder, dir) = folder();
+    let store = one_node(&dir);
+    let mut clients = [&redis.address, &store.nodes[0].resp].map(|address| Client::new(address));
+    let [source, ours] = &mut clients;
+    let url = format!("redis://{}", redis.address);
+    for write in ["MSET stays 1 goes 1", "RPUSH jobs one", "SELECT 2", "MSET stays 2 goes 2"] {
+        source.run(write);
+    }
+    imported(&import(&url, &store, &[]));
+    ours.run("ACL SETUSER app on");
+    for write in ["DEL goes", "SELECT 0", "DEL goes", "LPOP jobs", "SET stays 3", "SAVE"] {
+        source.run(write);
+    }
+    let sizes = |ours: &mut Client| {
+        ["SELECT 2", "SELECT 0"].map(|select| (ours.run(select), ours.run("DBSIZE").concat()).1)
+    };
+    imported(&import(&url, &store, &["--replace"]));
+    assert_eq!(sizes(ours), [":2", ":3"]);
+    // A URL that names a database mirrors only that database.
+    imported(&import(&format!("{url}/2"), &store, &["--mirror"]));
+    assert_eq!(sizes(ours), [":1", ":3"]);
+    for from in [url, redis.folder.path().join("dump.rdb").display().to_string()] {
+        ours.run("SADD own member");
+        imported(&import(&from, &store, &["--mirror"]));
+        assert_eq!(sizes(ours), [":1", ":1"], "{from}");
+        assert_eq!(ours.run("GET stays"), ["$3"]);
+    }
+    assert_eq!(ours.run("ACL USERS"), ["*2", "$app", "$default"]);
+}

@@ -1,0 +1,15 @@
+//! Cluster operations: backups, upgrades, restarts, slot migration and resource exhaustion.
+
+mod backup;
+mod closed_stdout;
+mod descriptors;
+mod disk_full;
+mod docs;
+mod file_errors;
+mod golden;
+mod hosts;
+mod idle;
+mod import;
+mod restarts;
+mod shards;
+pub(crate) mod upgrade;

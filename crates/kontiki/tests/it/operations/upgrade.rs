@@ -1,0 +1,341 @@
+//! Rolling upgrades from each release to the current version, under load.
+//!
+//! Clients of running nodes see no errors, every write is applied exactly once, and no data is
+//! lost. Commands that the old release does not support are rejected until the last node has been
+//! upgraded.
+//!
+//! `cargo xtask released` builds the releases. Without them, the tests are reported as skipped,
+//! unless `CI` is `true`.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use kontiki_types::ClusterVersion;
+
+use crate::support::cluster::{Client, Cluster, Node, folder, until};
+use crate::support::harness::{amount, kontiki};
+
+/// A commit that is treated as a release.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Release {
+    /// Commit ea28346, with cluster version 1: strings in one database.
+    First,
+    /// Commit 3559ac7, with cluster version 2.
+    Second,
+}
+
+impl Release {
+    /// Returns the release's binary, or `None` if it has not been built. That is an error if `CI`
+    /// is `true`.
+    pub(crate) fn program(self) -> Option<PathBuf> {
+        let (variable, name) = match self {
+            Self::First => ("KONTIKI_RELEASED", "kontiki"),
+            Self::Second => ("KONTIKI_RELEASED_3559AC7", "kontiki-3559ac7"),
+        };
+        let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
+        let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);
+        if !program.exists() {
+            let why = "the releases are not built: cargo xtask released";
+            crate::support::harness::skipped(why);
+            return None;
+        }
+        Some(program)
+    }
+}
+
+/// A client that increments counters through one node, and tolerates no errors while that node is
+/// up.
+struct Writer {
+    stop: Arc<AtomicBool>,
+    /// Whether the node is about to stop, or has not restarted yet.
+    is_away: Arc<AtomicBool>,
+    written: Arc<AtomicU64>,
+    thread: JoinHandle<Vec<Count>>,
+}
+
+const KEYS: usize = 20;
+
+/// The number of increments of a key, as known to its client.
+#[derive(Clone, Copy, Default)]
+struct Count {
+    known: u64,
+    /// Whether the node stopped before replying, in which case there may be one more increment.
+    is_in_doubt: bool,
+}
+
+impl Count {
+    fn may_be(self, count: u64) -> bool {
+        count == self.known || self.is_in_doubt && count == self.known + 1
+    }
+}
+
+/// Increments one client's keys round-robin until stopped.
+fn count_up(
+    node: &Node,
+    name: &str,
+    [stop, is_away]: [&AtomicBool; 2],
+    written: &AtomicU64,
+) -> Vec<Count> {
+    let mut counts = vec![Count::default(); KEYS];
+    while !stop.load(Ordering::Acquire) {
+        let Some(mut client) = Client::try_new(&node.resp) else {
+            assert!(is_away.load(Ordering::Acquire), "{name}: its node does not take connections");
+            thread::sleep(Duration::from_millis(10));
+            continue;
+        };
+        while !stop.load(Ordering::Acquire) {
+            let number = written.load(Ordering::Relaxed) as usize % KEYS;
+            let key = format!("{name}:{number}");
+            let counted = client.try_run(&["INCR", &key]);
+            match counted {
+                Ok(Ok(Some(count))) => {
+                    let count: u64 = count.parse().expect("a number");
+                    let before = counts[number].known;
+                    assert!(counts[number].may_be(count - 1), "{key}: {count} after {before}");
+                    counts[number] = Count { known: count, is_in_doubt: false };
+                    written.fetch_add(1, Ordering::Relaxed);
+                }
+                _ if is_away.load(Ordering::Acquire) => {
+                    counts[number].is_in_doubt = true;
+                    break;
+                }
+                answer => panic!("{name}, {key}: {answer:?} of a living node"),
+            }
+        }
+    }
+    counts
+}
+
+impl Writer {
+    fn start(node: &Node, name: String) -> Self {
+        let [stop, is_away] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+        let written = Arc::new(AtomicU64::new(0));
+        let thread = {
+            let (node, flags) = (node.clone(), [Arc::clone(&stop), Arc::clone(&is_away)]);
+            let written = Arc::clone(&written);
+            thread::spawn(move || count_up(&node, &name, [&flags[0], &flags[1]], &written))
+        };
+        Self { stop, is_away, written, thread }
+    }
+
+    /// Waits for `more` additional writes.
+    fn await_writes(&self, more: u64) {
+        let goal = self.written.load(Ordering::Relaxed) + more;
+        until("writes", || {
+            assert!(!self.thread.is_finished(), "a client has failed");
+            (self.written.load(Ordering::Relaxed) >= goal).then_some(())
+        });
+    }
+}
+
+/// Child processes, killed on drop.
+struct Started(Vec<Child>);
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        for child in &mut self.0 {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
+    }
+}
+
+/// A node of the cluster, run by successive binaries.
+struct UpgradedNode {
+    arguments: Vec<String>,
+    pid: String,
+}
+
+impl UpgradedNode {
+    fn of(node: &Node) -> Self {
+        let arguments = std::fs::read(format!("/proc/{}/cmdline", node.pid)).expect("a process");
+        let arguments = String::from_utf8(arguments).expect("text");
+        let arguments = arguments.split_terminator('\0').skip(1).map(str::to_owned);
+        Self { arguments: arguments.collect(), pid: node.pid.clone() }
+    }
+
+    /// Stops the node with SIGTERM, like a service manager.
+    fn stop(&self) {
+        let told = Command::new("kill").arg(&self.pid).status();
+        assert!(told.expect("a command").success());
+        until("the end of a node", || {
+            let state = std::fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok();
+            let has_ended = state.is_none_or(|state| state.contains(") Z"));
+            has_ended.then_some(())
+        });
+    }
+
+    /// Returns the command that runs this node with `program`.
+    fn by(&self, program: &Path) -> Command {
+        let mut command = Command::new(program);
+        command.args(&self.arguments).stdin(Stdio::null()).stdout(Stdio::null());
+        command
+    }
+
+    /// Stops the node, and restarts it with `command`.
+    fn change(&mut self, mut command: Command, started: &mut Started) {
+        self.stop();
+        let child = command.spawn().expect("it starts");
+        self.pid = child.id().to_string();
+        started.0.push(child);
+    }
+}
+
+/// Runs HSET through a node.
+fn write_hash(cluster: &Cluster, node: usize) -> Result<Option<String>, String> {
+    cluster.client(node).run(&["HSET", "hash", "field", "value"])
+}
+
+/// Issues writes that need cluster version 2 through every node, including a cross-group
+/// transaction and script. Old and new replicas must apply them identically.
+fn write_round(cluster: &Cluster) {
+    for node in 0..3 {
+        let mut client = cluster.client(node);
+        client.text(&["EVAL", COUNT_BOTH, "2", "a", "b"]);
+        client.text(&["FCALL", "count", "1", "called"]);
+        client.text(&["MULTI"]);
+        client.text(&["HINCRBY", "c", "field", "1"]);
+        client.text(&["RPUSH", "d", "element"]);
+        client.text(&["EXEC"]);
+        client.text(&["AUTH", "app", "secret"]);
+        client.text(&["SELECT", "7"]);
+        client.text(&["XADD", "stream", "*", "field", "value"]);
+    }
+}
+
+const COUNT_BOTH: &str = "redis.call('INCR', KEYS[1]); return redis.call('INCR', KEYS[2])";
+const LIBRARY: &str = "#!lua name=counters\n\
+    redis.register_function('count', function(keys) return redis.call('INCR', keys[1]) end)";
+
+/// Checks through every node that each write of `rounds` rounds was applied exactly once.
+fn check_rounds(cluster: &Cluster, rounds: usize) {
+    let expected = (3 * rounds).to_string();
+    for node in 0..3 {
+        let mut client = cluster.client(node);
+        for read in ["GET a", "GET b", "GET called", "HGET c field", "LLEN d"] {
+            assert_eq!(client.text(&read.split(' ').collect::<Vec<_>>()), expected, "{read}");
+        }
+        client.text(&["SELECT", "7"]);
+        assert_eq!(client.text(&["XLEN", "stream"]), expected);
+    }
+}
+
+/// Waits until the nodes have logged that each data group has the newest cluster version.
+fn await_newest_version(log: &Path, groups: u32) {
+    until("the newest cluster version", || {
+        let log = std::fs::read_to_string(log).ok()?;
+        let has_risen = |group| {
+            let fields = [format!("group={group}"), format!("level={}", ClusterVersion::NEWEST)];
+            let has = |line: &str, field: &String| line.split(' ').any(|word| word == field);
+            log.lines().any(|line| fields.iter().all(|field| has(line, field)))
+        };
+        thread::sleep(Duration::from_millis(20));
+        (1..=groups).all(has_risen).then_some(())
+    });
+}
+
+fn upgraded_under_load(release: Release, groups: u32) {
+    let Some(program) = release.program() else { return };
+    let (_root, dir) = folder();
+    let cluster = Cluster::by(Command::new(&program), 3, &dir.join("data"), &dir, groups);
+    let mut client = cluster.client(0);
+    let stored = |key: usize| (format!("stored:{key}"), format!("value {key}"));
+    for key in 0..amount(20_000, 500) {
+        let (name, value) = stored(key);
+        client.text(&["SET", &name, &value]);
+    }
+    client.text(&["SET", "lasting", "v", "EX", "100000"]);
+    if release == Release::Second {
+        client.text(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]);
+        client.text(&["FUNCTION", "LOAD", LIBRARY]);
+        write_round(&cluster);
+    }
+
+    let writers: Vec<Writer> =
+        (0..3).map(|at| Writer::start(&cluster.nodes[at], format!("client-{at}"))).collect();
+    let writes = amount(2_000, 50);
+    let mut started = Started(Vec::new());
+    let mut places: Vec<UpgradedNode> = cluster.nodes.iter().map(UpgradedNode::of).collect();
+    for (at, (place, writer)) in places.iter_mut().zip(&writers).enumerate() {
+        writers.iter().for_each(|writer| writer.await_writes(writes));
+        writer.is_away.store(true, Ordering::Release);
+        let mut upgraded = place.by(&kontiki());
+        upgraded.stderr(File::options().append(true).open(dir.join("log")).expect("the log"));
+        place.change(upgraded, &mut started);
+        // Its client and all others must be served again, in any mix of versions.
+        writer.await_writes(1);
+        writer.is_away.store(false, Ordering::Release);
+        if release == Release::Second {
+            write_round(&cluster);
+            check_rounds(&cluster, at + 2);
+        } else if at < 2 {
+            // A node that has just started considers its peers down until their gossip arrives.
+            until("the refusal for older nodes", || {
+                let refusal = write_hash(&cluster, at).expect_err("there are older nodes");
+                assert!(refusal.contains("needs level 2"), "{refusal}");
+                refusal.contains("older version").then_some(())
+            });
+            assert!(cluster.client(at).run(&["SCAN", "0", "TYPE", "hash"]).is_ok());
+        }
+    }
+    await_newest_version(&dir.join("log"), groups);
+    if release == Release::Second {
+        write_round(&cluster);
+        check_rounds(&cluster, 5);
+    }
+    until("a hash", || write_hash(&cluster, 2).ok());
+    for node in 0..3 {
+        assert_eq!(cluster.client(node).text(&["HGET", "hash", "field"]), "value");
+    }
+    writers.iter().for_each(|writer| writer.await_writes(writes));
+
+    let mut client = cluster.client(1);
+    for (at, writer) in writers.into_iter().enumerate() {
+        writer.stop.store(true, Ordering::Release);
+        let counts = writer.thread.join().expect("no error at a client of a living node");
+        for (number, count) in counts.into_iter().enumerate() {
+            let key = format!("client-{at}:{number}");
+            let stored: u64 = client.text(&["GET", &key]).parse().expect("a number");
+            assert!(count.may_be(stored), "{key}: {stored}, not {}", count.known);
+        }
+    }
+    for key in 0..amount(20_000, 500) {
+        let (name, value) = stored(key);
+        assert_eq!(client.text(&["GET", &name]), value);
+    }
+    let left: u64 = client.text(&["TTL", "lasting"]).parse().expect("a number");
+    assert!((90_000..=100_000).contains(&left), "{left}");
+
+    // A downgrade is no longer possible.
+    places[0].stop();
+    let output = places[0].by(&program).stdout(Stdio::piped()).stderr(Stdio::piped()).output();
+    let output = output.expect("it runs");
+    let said = String::from_utf8_lossy(&output.stderr);
+    let refusal = format!("has directory format version {}", ClusterVersion::NEWEST);
+    assert!(!output.status.success() && said.contains(&refusal), "{said}");
+}
+
+#[test]
+fn a_released_cluster_is_upgraded_node_by_node_under_load() {
+    upgraded_under_load(Release::First, 1);
+}
+
+#[test]
+fn a_released_sharded_cluster_is_upgraded_node_by_node_under_load() {
+    upgraded_under_load(Release::First, 3);
+}
+
+#[test]
+fn a_cluster_of_version_2_is_upgraded_node_by_node_under_load() {
+    upgraded_under_load(Release::Second, 1);
+}
+
+#[test]
+fn a_sharded_cluster_of_version_2_is_upgraded_node_by_node_under_load() {
+    upgraded_under_load(Release::Second, 3);
+}

@@ -1,0 +1,491 @@
+//! Differential tests of INFO, CLIENT, CONFIG, SLOWLOG, LATENCY and other administration commands
+//! against redis-server.
+//!
+//! Without redis-server, the tests are reported as skipped, unless `CI` is `true`.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::{Child, Command, Stdio};
+
+use tempfile::TempDir;
+
+use crate::support::cluster::{Cluster, LIMIT, folder, until};
+
+/// A redis-server process, killed on drop.
+pub(crate) struct Redis {
+    process: Child,
+    pub(crate) address: String,
+    /// The directory that BGSAVE writes to.
+    pub(crate) folder: TempDir,
+}
+
+impl Redis {
+    pub(crate) fn start() -> Option<Self> {
+        let port = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
+        let port = port.expect("a free port").port();
+        let (folder, dir) = folder();
+        let mut command = Command::new("redis-server");
+        command.current_dir(dir);
+        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--databases", "16"]);
+        command.args(["--save", "", "--appendonly", "no"]);
+        match command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                crate::support::harness::skipped("redis-server is not installed");
+                None
+            }
+            process => {
+                let process = process.expect("it starts");
+                Some(Self { process, address: format!("127.0.0.1:{port}"), folder })
+            }
+        }
+    }
+}
+
+impl Drop for Redis {
+    fn drop(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}
+
+/// A connection that flattens each reply into its lines and strings, each prefixed with its RESP
+/// type byte.
+pub(crate) struct Client(BufReader<TcpStream>);
+
+impl Client {
+    pub(crate) fn new(address: &str) -> Self {
+        let stream = until("a connection", || TcpStream::connect(address).ok());
+        stream.set_read_timeout(Some(LIMIT)).expect("a socket");
+        Self(BufReader::new(stream))
+    }
+
+    pub(crate) fn run(&mut self, line: &str) -> Vec<String> {
+        self.ask(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Like `run`, for arguments that may contain spaces.
+    pub(crate) fn ask(&mut self, arguments: &[&str]) -> Vec<String> {
+        let mut request = format!("*{}\r\n", arguments.len());
+        for argument in arguments {
+            request += &format!("${}\r\n{argument}\r\n", argument.len());
+        }
+        self.0.get_mut().write_all(request.as_bytes()).expect("the server lives");
+        self.receive()
+    }
+
+    /// Reads the next reply or push message.
+    pub(crate) fn receive(&mut self) -> Vec<String> {
+        let mut reply = Vec::new();
+        self.read(&mut reply);
+        reply
+    }
+
+    fn read(&mut self, reply: &mut Vec<String>) {
+        let mut line = String::new();
+        self.0.read_line(&mut line).expect("the server answers");
+        let line = line.trim_end();
+        let number = || line[1..].parse::<i64>().expect("a length");
+        if line.starts_with('$') && number() >= 0 {
+            let mut value = vec![0; number() as usize + 2];
+            self.0.read_exact(&mut value).expect("the server answers");
+            let value = String::from_utf8_lossy(&value[..value.len() - 2]).into_owned();
+            reply.push(format!("${value}"));
+        } else {
+            reply.push(line.to_owned());
+            let parts = match line.chars().next() {
+                Some('*' | '>' | '~') => number(),
+                Some('%') => 2 * number(),
+                _ => 0,
+            };
+            (0..parts).for_each(|_| self.read(reply));
+        }
+    }
+
+    /// Parses the `name:value` lines of a reply such as INFO's.
+    fn fields(&mut self, line: &str) -> BTreeMap<String, String> {
+        let text = self.run(line).concat();
+        let fields = text.lines().filter_map(|line| line.split_once(':'));
+        fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+}
+
+/// One connection to Redis and one to Kontiki.
+struct Pair {
+    redis: Client,
+    ours: Client,
+    _cluster: Cluster,
+    _redis: Redis,
+    _root: TempDir,
+}
+
+impl Pair {
+    fn start() -> Option<Self> {
+        let redis = Redis::start()?;
+        let (root, dir) = folder();
+        let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+        Some(Self {
+            redis: Client::new(&redis.address),
+            ours: Client::new(&cluster.nodes[0].resp),
+            _cluster: cluster,
+            _redis: redis,
+            _root: root,
+        })
+    }
+
+    /// Runs the commands on both servers, ignoring the replies.
+    fn run(&mut self, lines: &str) {
+        for line in lines.lines() {
+            self.redis.run(line);
+            self.ours.run(line);
+        }
+    }
+
+    fn compare(&mut self, line: &str) {
+        assert_eq!(self.ours.run(line), self.redis.run(line), "{line}");
+    }
+}
+
+/// Commands that must get identical replies. Features that Kontiki lacks are omitted.
+const SAME: &str = "client
+client nosuch
+client kill
+client kill id
+client kill 192.0.2.1:5
+client kill id 0
+client kill id x
+client kill id 99999999
+client kill id 1 addr
+client kill addr x laddr y
+client kill type nosuch
+client kill type normal skipme maybe
+client kill type pubsub
+client kill user nosuch
+client kill user default id 99999999
+client kill nosuch x
+client list type normal x
+client list type nosuch
+client list type pubsub
+client list id
+client list id x
+client list id 99999998 99999999
+client list nosuch
+client no-evict
+client no-evict nosuch
+client no-evict on
+client no-evict off
+client getredir
+client trackinginfo
+client tracking off
+client tracking nosuch
+client caching yes
+client unblock 1
+client unblock x
+client unblock 1 nosuch
+client unblock 1 timeout x
+client pause
+client pause x
+client pause -1
+client pause 0
+client pause 10 nosuch
+client pause 10 write x
+client pause 9223372036854775807
+client unpause
+client unpause x
+client id x
+client getname
+client help x
+config
+config nosuch
+config get
+config get maxmemory-policy
+config get maxclient? nosuch
+config set
+config set maxclients
+config set maxclients 10000
+config set maxclients 9000 timeout 0 maxmemory 0b
+config get maxclients
+config set maxclients 8000 nosuch 5
+config set maxclients 8000 maxclients 7000
+config set maxclients 8000 slowlog-max-len x
+config set maxclients 8000 databases 2
+config get maxclients
+config set maxclients x
+config set maxmemory nosuch
+config set maxmemory-policy NoEviction
+config set appendfsync nosuch
+config set appendonly maybe
+config set slowlog-log-slower-than x
+config set latency-monitor-threshold -1
+config set hash-max-ziplist-entries 5 list-compress-depth 2 lazyfree-lazy-expire YES
+config get hash-max-listpack-entries
+config get hash-max-ziplist-entries
+config get list-compress-depth
+config get lazyfree-lazy-expire
+config set hash-max-listpack-entries 2 zset-max-listpack-value 3 set-max-intset-entries 2
+hset three a 1 b 2 c 3
+object encoding three
+hset two a 1 b 2
+object encoding two
+zadd short 1 abc
+object encoding short
+zadd long 1 abcd
+object encoding long
+sadd integers 1 2 3
+object encoding integers
+config set hz x
+config set zset-max-listpack-value -5
+config set active-expire-effort 11
+config set list-max-ziplist-size 99999999999
+config set loglevel nosuch
+config set min-replicas-to-write 0
+config resetstat x
+acl
+acl nosuch
+acl whoami
+acl users
+acl list
+acl getuser default
+acl getuser nosuch
+acl cat
+acl cat nosuch
+module
+module list
+module nosuch
+role
+memory purge
+memory purge x
+slowlog
+slowlog nosuch
+slowlog get x
+slowlog get -2
+slowlog get 0
+slowlog get 1 2
+slowlog len x
+slowlog reset
+slowlog len
+latency
+latency nosuch
+latency latest
+latency history nosuch
+latency history
+latency graph nosuch
+latency reset nosuch
+latency reset
+latency histogram nosuch
+command nosuch
+command count x
+command getkeys set a b
+object
+object nosuch
+object help x
+memory help x
+function nosuch
+info nosuch
+save x
+bgsave nosuch
+bgsave
+lastsave x
+shutdown nosuch
+shutdown abort
+multi
+client nosuch
+exec
+multi
+client kill
+exec
+multi
+save
+exec
+multi
+shutdown
+exec
+multi
+client getname
+config set timeout 0
+client list nosuch
+exec
+exec
+discard";
+
+#[test]
+fn administration_answers_as_redis_does() {
+    let Some(mut pair) = Pair::start() else { return };
+    SAME.lines().for_each(|line| pair.compare(line));
+    // BGSAVE is allowed in a transaction.
+    for line in ["multi", "bgsave", "lastsave"] {
+        pair.compare(line);
+    }
+    // Redis may already be saving.
+    let [ours, theirs] = [&mut pair.ours, &mut pair.redis].map(|one| one.run("exec"));
+    assert_eq!((&*ours[1], ours.len()), ("+Background saving started", theirs.len()));
+    for command in ["client", "config", "command", "slowlog", "latency", "memory", "object", "acl"]
+    {
+        let line = format!("{command} help");
+        let names = |reply: Vec<String>| -> Vec<String> {
+            let first = reply.iter().filter_map(|line| line.strip_prefix('+')?.split(' ').next());
+            first.filter(|word| !word.is_empty()).map(str::to_owned).collect()
+        };
+        let (ours, theirs) = (names(pair.ours.run(&line)), names(pair.redis.run(&line)));
+        assert!(ours.len() > 2 && ours.contains(&"HELP".to_owned()), "{line}: {ours:?}");
+        let setinfo = ["NO-TOUCH".to_owned(), "SETINFO".to_owned()];
+        let strange = ours.iter().find(|name| !theirs.contains(name) && !setinfo.contains(name));
+        assert_eq!(strange, None, "{line}");
+    }
+}
+
+/// Commands that INFO's statistics count.
+const COUNTED: &str = "config resetstat
+set a 1
+set b 2 ex 100
+set c x
+get a
+get nosuch
+mget a b nosuch
+exists a nosuch
+ttl nosuch
+type a
+strlen nosuch
+getrange a 0 1
+incr c
+get
+nosuch
+client kill
+client nosuch
+client list nosuch
+multi
+get a
+incr n
+incr c
+get nosuch
+exec
+multi
+nosuch
+exec
+getex b
+getdel nosuch
+set a 2 get
+setnx a 1
+append a 1
+copy a z
+copy nosuch z
+bitop not y a
+bitcount nosuch
+persist nosuch
+expire nosuch 1
+touch a nosuch
+object encoding a
+rename z w
+ping
+select 0
+select 9
+dbsize";
+
+#[test]
+fn info_counts_as_redis_does() {
+    let Some(mut pair) = Pair::start() else { return };
+    for line in ["info", "info default", "info all", "info everything", "info cpu SERVER nosuch"] {
+        let titles = |reply: Vec<String>| -> Vec<String> {
+            reply.concat().lines().filter(|line| line.contains("# ")).map(str::to_owned).collect()
+        };
+        assert_eq!(titles(pair.ours.run(line)), titles(pair.redis.run(line)), "{line}");
+    }
+    pair.run(COUNTED);
+    let [ours, theirs] = [&mut pair.ours, &mut pair.redis].map(|one| one.fields("info everything"));
+    let counts = |fields: &BTreeMap<String, String>| -> Vec<(String, String)> {
+        let without_times = |(name, value): (&String, &String)| {
+            let counts = value.split(',').filter(|part| !part.starts_with("usec"));
+            (name.clone(), counts.collect::<Vec<_>>().join(","))
+        };
+        let is_count =
+            |name: &String| name.starts_with("cmdstat_") || name.starts_with("errorstat_");
+        let counts = fields.iter().filter(|(name, _)| is_count(name));
+        counts.map(without_times).collect()
+    };
+    assert_eq!(counts(&ours), counts(&theirs));
+    let same = [
+        "total_error_replies",
+        "total_commands_processed",
+        "keyspace_hits",
+        "keyspace_misses",
+        "total_net_input_bytes",
+        "connected_clients",
+        "maxclients",
+        "expired_keys",
+    ];
+    for name in same {
+        assert_eq!(ours.get(name), theirs.get(name), "{name}");
+    }
+    // Redis does not always report the average TTL.
+    let keys =
+        |fields: &BTreeMap<String, String>| fields["db0"].split(",avg").next().map(str::to_owned);
+    assert_eq!(keys(&ours), keys(&theirs));
+    let ttl: u64 =
+        ours["db0"].rsplit('=').next().and_then(|ttl| ttl.parse().ok()).expect("a number");
+    assert!((1..=100_000).contains(&ttl), "{ttl}");
+    // Every field also exists in Redis, except for Kontiki's extensions.
+    let own = |name: &&String| !theirs.contains_key(*name) && !name.starts_with("kontiki_");
+    let times = |name: &&String| !name.starts_with("latency_percentiles");
+    assert_eq!(ours.keys().filter(own).find(times), None);
+
+    pair.run("set e 1 px 1");
+    for one in [&mut pair.ours, &mut pair.redis] {
+        until("the key expires", || {
+            (one.fields("info stats")["expired_keys"] == "1").then_some(())
+        });
+        one.run("config resetstat");
+        assert_eq!(one.fields("info stats")["expired_keys"], "0");
+        assert_eq!(one.fields("info errorstats").len(), 0);
+    }
+}
+
+/// Parses the fields of a CLIENT LIST line, in order.
+fn client_fields(line: &str) -> Vec<(String, String)> {
+    let fields =
+        line.trim_start_matches('$').split_whitespace().filter_map(|it| it.split_once('='));
+    fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+#[test]
+fn clients_and_slow_commands_are_listed_as_in_redis() {
+    let Some(mut pair) = Pair::start() else { return };
+    // Fields added in later Redis versions.
+    let later = ["watch", "lib-name", "lib-ver"];
+    let same =
+        ["name", "flags", "db", "multi", "argv-mem", "cmd", "user", "redir", "resp", "events"];
+    for before in ["ping", "client setname n", "client no-evict on", "readonly"] {
+        pair.run(before);
+        let [ours, theirs] =
+            [&mut pair.ours, &mut pair.redis].map(|one| client_fields(&one.run("client info")[0]));
+        let names = |fields: &[(String, String)]| -> Vec<String> {
+            let names = fields.iter().map(|(name, _)| name.clone());
+            names.filter(|name| !later.contains(&name.as_str())).collect()
+        };
+        assert_eq!(names(&ours), names(&theirs));
+        let found = |fields: &[(String, String)]| -> Vec<(String, String)> {
+            fields.iter().filter(|(name, _)| same.contains(&name.as_str())).cloned().collect()
+        };
+        // Redis rejects READONLY outside cluster mode.
+        if before != "readonly" {
+            assert_eq!(found(&ours), found(&theirs), "after {before}");
+        }
+    }
+
+    pair.run("slowlog reset\nconfig set slowlog-log-slower-than 0");
+    let long = format!("set k {}", "x".repeat(200));
+    let many = format!("del{}", " k".repeat(40));
+    for line in ["get k", &long, &many, "client getname", "hello 2 auth default x", "set k"] {
+        pair.run(line);
+        let arguments = |reply: Vec<String>| reply[5..].to_vec();
+        let [ours, theirs] =
+            [&mut pair.ours, &mut pair.redis].map(|one| arguments(one.run("slowlog get 1")));
+        // The last two elements are the client's address and name.
+        assert_eq!(ours[..ours.len() - 2], theirs[..theirs.len() - 2], "{line}");
+        assert_eq!(ours.last(), theirs.last());
+    }
+    pair.run("config set slowlog-log-slower-than 10000\nconfig set slowlog-max-len 2");
+    pair.compare("slowlog len");
+    let calls = |reply: Vec<String>| reply[..5].to_vec();
+    let line = "latency histogram get client|getname";
+    assert_eq!(calls(pair.ours.run(line)), calls(pair.redis.run(line)));
+}

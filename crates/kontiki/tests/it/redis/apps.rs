@@ -1,0 +1,33 @@
+//! Unmodified Redis applications: queues, locks, caches, rate limiters and sockets.
+//!
+//! `tests/clients/apps/run.py` installs the libraries and runs one program for each. Its constant
+//! `KONTIKI_HAS` lists the supported command families, and programs that need others are skipped.
+
+use std::process::{Command, Stdio};
+
+use crate::redis::cluster_clients::{Store, installed, scripts, skipped};
+
+/// The exit code of `run.py` if it cannot install the libraries.
+const CANNOT_INSTALL: i32 = 3;
+
+#[test]
+fn everyday_programs_run_unchanged() {
+    let store = Store::with_memory(1, "64MiB");
+    let mut command = Command::new("python3");
+    command.arg(scripts().join("apps/run.py")).arg("--home").arg(installed("client-apps"));
+    command.args(["--kontiki", "--jobs", "50"]);
+    command.arg(format!("redis://127.0.0.1:{}", store.ports[0]));
+    let output = match command.stdin(Stdio::null()).output() {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            return skipped("python3 is not installed");
+        }
+        output => output.expect("it runs"),
+    };
+    let said = String::from_utf8_lossy(&output.stdout);
+    let complaints = String::from_utf8_lossy(&output.stderr);
+    match output.status.code() {
+        Some(0) => print!("{said}"),
+        Some(CANNOT_INSTALL) => skipped(&format!("{said}{complaints}")),
+        _ => panic!("{said}{complaints}"),
+    }
+}

@@ -1,0 +1,116 @@
+//! Clients that disconnect while blocked, and the idle timeout.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+use crate::redis::cluster_clients::{run, skipped};
+use crate::support::cluster::{Client, Cluster, folder, until};
+
+fn await_blocked(client: &mut Client, count: usize) {
+    let line = format!("blocked_clients:{count}\r");
+    until(&line, || client.text(&["INFO", "clients"]).contains(&line).then_some(()));
+}
+
+/// Returns about `bytes` bytes of inline `PING`s.
+fn pings(bytes: usize) -> Vec<u8> {
+    b"PING\r\n".repeat(bytes / 6)
+}
+
+#[test]
+fn a_blocked_client_that_is_gone_takes_nothing_whatever_it_has_pipelined() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::with_settings(1, &dir, 3, &[]);
+    let mut client = cluster.client(0);
+    client.text(&["XGROUP", "CREATE", "stream", "g", "$", "MKSTREAM"]);
+    for command in [
+        "BLPOP list 0",
+        "BRPOP other list 0",
+        "BLMOVE list other LEFT LEFT 0",
+        "BLMPOP 0 1 list LEFT",
+        "BZPOPMIN zset 0",
+        "XREADGROUP GROUP g c BLOCK 0 STREAMS stream >",
+    ] {
+        let mut gone = cluster.client(0);
+        gone.send(format!("{command}\r\n").as_bytes()).expect("sent");
+        await_blocked(&mut client, 1);
+        gone.send(&pings(1 << 20)).expect("sent");
+        drop(gone);
+        await_blocked(&mut client, 0);
+    }
+    client.text(&["RPUSH", "list", "job"]);
+    client.text(&["ZADD", "zset", "1", "job"]);
+    assert_eq!(client.text(&["EXISTS", "list", "zset"]), "2");
+}
+
+#[test]
+fn more_input_than_the_node_can_buffer_ends_the_wait_and_loses_no_command() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_MEMORY", "64MiB")]);
+    let mut client = cluster.client(0);
+    let filler = format!("EXISTS {}\r\n", "k".repeat(32 << 10));
+    client.send(format!("BLPOP list 0\r\n{}", filler.repeat(256)).as_bytes()).expect("sent");
+    let error = client.run(&["ECHO", "last"]).expect_err("the reply to BLPOP");
+    assert!(error.starts_with("UNBLOCKED too much input"), "{error}");
+    (0..256).for_each(|_| assert_eq!(client.next_line(), "0"));
+    assert_eq!(client.next_line(), "last");
+}
+
+#[test]
+fn a_disconnect_is_noticed_on_the_cluster_port_for_tls() {
+    let (_root, dir) = folder();
+    let [certificate, key] =
+        ["node.pem", "node.key"].map(|name| dir.join(name).display().to_string());
+    let mut openssl = Command::new("openssl");
+    openssl.args("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes".split(' '));
+    openssl.args(["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]);
+    openssl.args(["-addext", "basicConstraints=CA:FALSE"]);
+    if !run(openssl.args(["-out", &certificate, "-keyout", &key])).is_some_and(|(done, _)| done) {
+        return skipped("openssl cannot make a certificate");
+    }
+    let settings = [
+        ("KONTIKI_TLS_LISTEN", "127.0.0.1:0"),
+        ("KONTIKI_TLS_LISTEN_CLUSTER", "127.0.0.1:0"),
+        ("KONTIKI_TLS_CERTIFICATE", &certificate),
+        ("KONTIKI_TLS_AUTHORITY", &certificate),
+        ("KONTIKI_TLS_KEY", &key),
+    ];
+    let cluster = Cluster::with_settings(1, &dir, 1, &settings);
+    let mut client = cluster.client(0);
+    let shards = client.text(&["CLUSTER", "SHARDS"]);
+    let port = shards.lines().skip_while(|line| *line != "tls-port").nth(1).expect("a TLS port");
+    assert!(!client.text(&["CONFIG", "GET", "tls-port"]).ends_with(port));
+
+    let mut command = Command::new("openssl");
+    command.args(["s_client", "-quiet", "-connect", &format!("127.0.0.1:{port}")]);
+    let mut gone = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
+    let input = gone.stdin.as_mut().expect("piped");
+    input.write_all(b"BLPOP list 0\r\n").expect("sent");
+    await_blocked(&mut client, 1);
+    input.write_all(&pings(1 << 20)).expect("sent");
+    gone.kill().expect("our child");
+    gone.wait().expect("our child");
+    await_blocked(&mut client, 0);
+}
+
+#[test]
+fn the_timeout_closes_idle_clients_only() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_TIMEOUT", "10m")]);
+    let [mut subscriber, mut blocked, mut monitor, mut idle] =
+        [0; 4].map(|node| cluster.client(node));
+    subscriber.text(&["SUBSCRIBE", "channel"]);
+    blocked.send(b"BLPOP list 0\r\n").expect("sent");
+    await_blocked(&mut idle, 1);
+    monitor.text(&["MONITOR"]);
+    assert_eq!(idle.text(&["CONFIG", "GET", "timeout"]), "timeout\n600");
+    assert!(idle.run(&["CONFIG", "SET", "timeout", "-1"]).is_err());
+    cluster.client(0).text(&["CONFIG", "SET", "timeout", "1"]);
+    let closed = idle.next_message().expect_err("it is closed");
+    assert_eq!(closed.kind(), std::io::ErrorKind::UnexpectedEof);
+
+    // The other clients have been idle for longer, and must still be connected.
+    cluster.client(0).text(&["RPUSH", "list", "job"]);
+    assert_eq!(blocked.next_line(), "list\njob");
+    assert_eq!(subscriber.text(&["PING", "here"]), "pong\nhere");
+    while !monitor.next_line().contains("RPUSH") {}
+}

@@ -1,0 +1,154 @@
+//! `maxmemory`: eviction, and rejection of writes under `noeviction`.
+
+use crate::support::cluster::{Client, Cluster, folder, until};
+
+/// Returns a numeric field of INFO.
+fn info(client: &mut Client, field: &str) -> u64 {
+    let info = client.text(&["INFO", "everything"]);
+    let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
+    value.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("{field}: {info}"))
+}
+
+fn limit(cluster: &Cluster, bytes: &str, policy: &str) {
+    let mut client = cluster.client(1);
+    let set = ["CONFIG", "SET", "maxmemory", bytes, "maxmemory-policy", policy];
+    assert_eq!(client.text(&set), "OK");
+    // Wait for the setting to reach every node.
+    for node in 0..3 {
+        let mut client = cluster.client(node);
+        let is_set = |client: &mut Client| {
+            client.text(&["CONFIG", "GET", "maxmemory-policy"]).ends_with(policy).then_some(())
+        };
+        until("the policy at every node", || is_set(&mut client));
+    }
+}
+
+fn keys_in_use_stay_in_a_full_store(groups: u32) {
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, groups);
+    limit(&cluster, "1mb", "allkeys-lru");
+    let mut client = cluster.client(0);
+    let value = "x".repeat(2000);
+    assert_eq!(client.text(&["SET", "used", &value]), "OK");
+    for key in 0..3000 {
+        assert_eq!(client.text(&["SET", &format!("key:{key}"), &value]), "OK");
+        if key % 10 == 0 {
+            // In most runs, this is not the node that evicts.
+            assert_eq!(cluster.client(2).text(&["STRLEN", "used"]), "2000", "after {key}");
+        }
+    }
+    // Eviction may still be catching up with the last writes.
+    let left = until("fewer keys", || {
+        let left: u64 = client.text(&["DBSIZE"]).parse().expect("a number");
+        let evicted: u64 = match groups {
+            1 => info(&mut client, "evicted_keys"),
+            _ => (0..3).map(|node| info(&mut cluster.client(node), "evicted_keys")).sum(),
+        };
+        (left <= 512 && left + evicted == 3001).then_some(left)
+    });
+    assert!(left > 300, "{left} keys are left");
+}
+
+#[test]
+fn keys_in_use_stay_in_one_full_group() {
+    keys_in_use_stay_in_a_full_store(1);
+}
+
+#[test]
+fn keys_in_use_stay_in_full_groups() {
+    keys_in_use_stay_in_a_full_store(3);
+}
+
+#[test]
+fn a_full_store_takes_what_needs_no_memory() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 1);
+    let mut client = cluster.client(0);
+    for key in ["a", "b", "c"] {
+        assert_eq!(client.text(&["RPUSH", key, &"x".repeat(500), "y"]), "2");
+    }
+    limit(&cluster, "1000", "noeviction");
+    assert_eq!(info(&mut client, "maxmemory"), 1000);
+    let is_refused = |client: &mut Client, command: &[&str]| {
+        client.run(command).is_err_and(|error| error.starts_with("OOM command not allowed"))
+    };
+    for node in 0..3 {
+        let mut client = cluster.client(node);
+        let grows = ["RPUSH", "a", "z"];
+        until("a refusal", || is_refused(&mut client, &grows).then_some(()));
+        assert!(is_refused(&mut client, &["EVAL", "return redis.call('SET', 'n', 1)", "1", "n"]));
+        client.text(&["MULTI"]);
+        // Rejected here if the node already knows that the store is full, otherwise at EXEC.
+        let _ = client.run(&["SET", "n", "1"]);
+        client.run(&["EXEC"]).expect_err("a refusal");
+        assert_eq!(client.text(&["EXPIRE", "a", "1000"]), "1");
+        assert_eq!(client.text(&["EVAL", "return redis.call('LLEN', 'a')", "1", "a"]), "2");
+        assert_eq!(client.text(&["EXISTS", "n"]), "0");
+    }
+    assert_eq!(client.text(&["RPOP", "a"]), "y");
+    assert_eq!(client.text(&["DEL", "a", "b"]), "2");
+    until("room", || client.run(&["SET", "n", "1"]).ok());
+    limit(&cluster, "0", "noeviction");
+    assert_eq!(client.text(&["SET", "n", &"x".repeat(5000)]), "OK");
+}
+
+/// Hash tags of the three groups.
+const TAGS: [&str; 3] = ["{b}", "{c}", "{a}"];
+
+fn is_oom(client: &mut Client, command: &[&str]) -> bool {
+    client.run(command).is_err_and(|error| error.starts_with("OOM command not allowed"))
+}
+
+#[test]
+fn one_queue_may_fill_a_sharded_store_and_workers_can_drain_it() {
+    const WORK: &str =
+        "local job = redis.call('LPOP', KEYS[1]) redis.call('INCR', KEYS[2]) return #job";
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    limit(&cluster, "1000000", "noeviction");
+    let mut client = cluster.client(0);
+    let (queue, job) = ("{b}queue", "x".repeat(10_000));
+    let jobs = (0..200).take_while(|_| !is_oom(&mut client, &["RPUSH", queue, &job])).count();
+    assert!((90..=110).contains(&jobs), "{jobs} jobs of 10,000 bytes");
+    // Lower the limit, so that the store stays full while some jobs are popped.
+    limit(&cluster, "500000", "noeviction");
+    for tag in TAGS {
+        let set = ["SET", &format!("{tag}other"), "1"];
+        until("a refusal in every group", || is_oom(&mut client, &set).then_some(()));
+    }
+    assert!(is_oom(&mut client, &["MSET", "{b}new", "1", "{a}new", "1"]));
+    for counter in ["{b}done", "{a}done"] {
+        let with = |script| ["EVAL", script, "2", queue, counter];
+        assert_eq!(client.text(&with(WORK)), "10000");
+        assert!(is_oom(&mut client, &with("return redis.call('INCR', KEYS[2])")));
+        let caught = with("return redis.pcall('INCR', KEYS[2]).err");
+        assert!(client.text(&caught).starts_with("OOM"));
+        assert!(is_oom(&mut client, &with("#!lua\nreturn redis.call('LPOP', KEYS[1])")));
+        assert_eq!(client.text(&with("#!lua flags=no-writes\nreturn 1")), "1");
+        let exempt = with("#!lua flags=allow-oom\nreturn redis.call('INCR', KEYS[2])");
+        assert_eq!(client.text(&exempt), "2");
+    }
+    assert_eq!(client.text(&["LLEN", queue]), (jobs - 2).to_string());
+    client.text(&["DEL", queue]);
+    until("room in another group", || client.run(&["SET", "{c}new", "1"]).ok());
+}
+
+#[test]
+fn a_group_without_evictable_keys_grows_at_the_cost_of_others() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    limit(&cluster, "1000000", "volatile-lru");
+    let mut client = cluster.client(0);
+    let value = "x".repeat(10_000);
+    for key in 0..80 {
+        client.text(&["SET", &format!("{{a}}cached:{key}"), &value, "EX", "1000"]);
+    }
+    assert_eq!(client.text(&["DBSIZE"]), "80", "one group may use more than a third");
+    for _ in 0..80 {
+        client.text(&["RPUSH", "{b}queue", &value]);
+    }
+    let keys = || client.text(&["DBSIZE"]).parse::<u32>().ok().filter(|keys| *keys <= 21);
+    assert!(until("evictions", keys) >= 15);
+    let push = ["RPUSH", "{b}queue", &value];
+    until("a refusal", || is_oom(&mut client, &push).then_some(()));
+}

@@ -1,0 +1,60 @@
+//! `redis-mode` and the cluster port: which clients see the whole store.
+
+use crate::support::cluster::{Client, Cluster, folder, until};
+
+const KEYS: usize = 90;
+
+fn library_client(cluster: &Cluster, node: usize) -> Client {
+    let mut client = cluster.client(node);
+    client.text(&["CLIENT", "SETINFO", "LIB-NAME", "shared"]);
+    client
+}
+
+/// Returns the sum of `DBSIZE` over the nodes in the slot map, as a cluster library computes it.
+fn sum_over_masters(cluster: &Cluster) -> usize {
+    let nodes = library_client(cluster, 0).text(&["CLUSTER", "NODES"]);
+    let addresses = nodes.lines().filter_map(|line| line.split([' ', '@']).nth(1));
+    let size = |address| Client::new(address).text(&["DBSIZE"]).parse::<usize>().expect("a number");
+    addresses.map(size).sum()
+}
+
+#[test]
+fn plain_and_cluster_clients_of_one_library_both_see_each_key_once() {
+    let (_root, dir) = folder();
+    // No node has a replica of every group.
+    let cluster = Cluster::of_nodes(5, &dir.join("data"), &dir, 5);
+    cluster.client(0).fill(KEYS, "v");
+    until("each key once", || (sum_over_masters(&cluster) == KEYS).then_some(()));
+    library_client(&cluster, 0).text(&["READONLY"]);
+    for node in 0..5 {
+        let mut plain = library_client(&cluster, node);
+        assert_eq!(plain.text(&["KEYS", "*"]).lines().count(), KEYS);
+        assert!(plain.text(&["INFO", "server"]).contains("redis_mode:standalone"));
+        until("all keys in INFO", || {
+            plain.text(&["INFO", "keyspace"]).contains(&format!("db0:keys={KEYS},")).then_some(())
+        });
+    }
+    library_client(&cluster, 0).text(&["FLUSHALL"]);
+    assert_eq!(cluster.client(1).text(&["DBSIZE"]), "0");
+}
+
+#[test]
+fn standalone_mode_is_one_redis() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_REDIS_MODE", "standalone")]);
+    let mut client = cluster.client(0);
+    let refusal = "ERR This instance has cluster support disabled";
+    assert_eq!(client.run(&["CLUSTER", "SLOTS"]), Err(refusal.to_owned()));
+    let info = client.text(&["INFO"]);
+    assert!(info.contains("redis_mode:standalone") && info.contains("cluster_enabled:0"), "{info}");
+}
+
+#[test]
+fn cluster_mode_names_the_ordinary_port() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_REDIS_MODE", "cluster")]);
+    let mut client = cluster.client(0);
+    let info = client.text(&["INFO"]);
+    assert!(info.contains("redis_mode:cluster") && info.contains("cluster_enabled:1"), "{info}");
+    assert!(client.text(&["CLUSTER", "NODES"]).contains(&cluster.nodes[0].resp));
+}

@@ -1,0 +1,204 @@
+//! Regression tests for requests that could crash every node. They are rejected, and a store that
+//! they have crashed starts again.
+
+use std::process::Command;
+
+use bytes::Bytes;
+use kontiki_client::blocking::Client as Native;
+use kontiki_client::{Compare, Op, Options, Version};
+
+use crate::operations::upgrade::Release;
+use crate::support::cluster::{Client, Cluster, folder, until};
+use crate::support::harness::kontiki;
+
+const USERS: &[u8] = b"\xffdb\xfe\xfd\x10users";
+
+/// Runs a transaction that sets `marker` and then runs `command` `times` times, with `#` replaced
+/// by a counter.
+fn exec(client: &mut Client, marker: &str, command: &[&str], times: usize) -> Result<(), String> {
+    client.text(&["MULTI"]);
+    client.text(&["SET", marker, "1"]);
+    for nth in 0..times {
+        let words: Vec<_> =
+            command.iter().map(|word| word.replace('#', &nth.to_string())).collect();
+        client.text(&words.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    client.run(&["EXEC"]).map(drop)
+}
+
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, String>, limit: &str) {
+    let error = result.expect_err("a refusal");
+    assert!(error.contains(limit), "{error}");
+}
+
+#[test]
+fn what_exceeds_a_budget_fails_as_a_whole_in_every_container() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    let mut client = cluster.client(0);
+    client.text(&["SETRANGE", "{a}big", "1048575", "x"]);
+    until("cluster version 3", || {
+        let refusal = exec(&mut client, "{a}probe", &["GET", "{a}big"], 200).err()?;
+        refusal.contains("nothing was written").then_some(())
+    });
+    client.text(&["DEL", "{a}probe"]);
+
+    // Within one group, and across all three.
+    for marker in ["{a}marker", "{b}marker"] {
+        assert_refused(exec(&mut client, marker, &["GET", "{a}big"], 200), "command-bytes-max");
+        assert_refused(exec(&mut client, marker, &["COPY", "{a}big", "{a}#"], 200), "bytes-max");
+    }
+    let spread = exec(&mut client, "marker", &["SETRANGE", "key#", "1048575", "x"], 40);
+    assert_refused(spread, "transfer-bytes-max");
+    let script = "for i = 1, 200 do redis.pcall('COPY', KEYS[1], '{a}' .. i) end";
+    assert_refused(client.run(&["EVAL", script, "1", "{a}big"]), "command-bytes-max");
+    let script = "for _, key in ipairs(KEYS) do redis.call('SETRANGE', key, 5000000, 'x') end";
+    let keys = ["{a}1", "{a}2", "{b}1", "{b}2", "{c}1", "{c}2"];
+    let spread = client.run(&[&["EVAL", script, "6"], &keys[..]].concat());
+    assert_refused(spread, "transfer-bytes-max");
+    let operands = vec!["{a}big"; 20_000];
+    assert_refused(client.run(&[&["BITOP", "OR", "{b}to"], &operands[..]].concat()), "work-max");
+    assert_refused(client.run(&[&["MGET"], &operands[..]].concat()), "bytes-max");
+
+    // Nothing was written, and no key is left locked.
+    assert_eq!(client.text(&["DBSIZE"]), "1");
+    assert_eq!(client.text(&["MSET", "marker", "1", "key1", "1", "{b}1", "1", "{c}1", "1"]), "OK");
+}
+
+#[test]
+fn no_port_reaches_reserved_or_overlong_keys() {
+    let (_root, dir) = folder();
+    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+    let mut client = cluster.client(0);
+    client.text(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]);
+    let script = r"return redis.call('GET', '\255db\254\253\16users')";
+    assert_refused(client.run(&["EVAL", script, "0"]), "reserved");
+    let long = "k".repeat(62_000);
+    let script = "return redis.call('SET', ARGV[1], 1)";
+    assert_refused(client.run(&["EVAL", script, "0", &long]), "limit of 60000");
+    assert_refused(client.run(&["WATCH", &long]), "limit of 60000");
+
+    let native = Native::connect([&cluster.nodes[0].grpc], Options::default()).expect("a client");
+    let (users, value) = (Bytes::from_static(USERS), Bytes::from_static(b"x"));
+    let set = |key: &Bytes| Op::Set { key: key.clone(), value: value.clone() };
+    let compare = Compare { key: users.clone(), version: Version::ABSENT };
+    let refusals = [
+        native.get(users.clone()).err(),
+        native.set(users.clone(), value.clone()).err(),
+        native.delete(users.clone()).err(),
+        native.batch([set(&users)]).err(),
+        native.transaction([compare], [set(&value)]).err(),
+    ];
+    for refusal in refusals {
+        assert!(refusal.expect("a refusal").to_string().contains("reserved"));
+    }
+    assert!(native.batch([set(&long.into())]).is_err());
+    assert_eq!(client.text(&["AUTH", "app", "secret"]), "OK");
+}
+
+#[test]
+fn a_store_that_the_last_release_left_in_a_crash_loop_starts_with_all_its_data() {
+    let Some(released) = Release::Second.program() else { return };
+    let (_root, dir) = folder();
+    let data = dir.join("data");
+    let (overlong, fatal) = ("k".repeat(62_000), "k".repeat(70_000));
+    let script =
+        "redis.call('INCR', '{a}runs'); return redis.call('SET', '{a}' .. ARGV[1], 'kept')";
+
+    let cluster = Cluster::by(Command::new(released), 1, &data, &dir, 1);
+    let mut client = cluster.client(0);
+    assert_eq!(client.text(&["EVAL", script, "0", &overlong]), "OK");
+    assert!(!matches!(client.try_run(&["EVAL", script, "0", &fatal]), Ok(Ok(_))));
+    drop(cluster);
+
+    let has_data = |cluster: &Cluster| {
+        let mut client = cluster.client(0);
+        assert_eq!(client.text(&["GET", "{a}runs"]), "1");
+        let read = "return redis.call('GET', '{a}' .. ARGV[1])";
+        assert_eq!(client.text(&["EVAL", read, "0", &overlong]), "kept");
+        assert_eq!(client.text(&["DBSIZE"]), "2");
+    };
+    let cluster = Cluster::of_nodes(1, &data, &dir, 1);
+    has_data(&cluster);
+
+    let (backup, restored) = (dir.join("backup"), dir.join("restored"));
+    let run = |command: &mut Command| {
+        let output = command.output().expect("it runs");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    };
+    run(Command::new(kontiki())
+        .arg("backup")
+        .arg(&backup)
+        .args(["--addr", &cluster.nodes[0].grpc]));
+    let mut restore = Command::new(kontiki());
+    run(restore
+        .arg("restore")
+        .arg(&backup)
+        .args(["--nodes", "1", "--groups", "1", "--dir"])
+        .arg(&restored));
+    has_data(&Cluster::of_nodes(1, &restored, &dir, 1));
+}
+
+#[test]
+fn a_pipeline_of_writes_with_huge_replies_gets_every_reply_once_within_the_output_limit() {
+    const VALUE_BYTES: usize = 1 << 20;
+    const POPS: usize = 150;
+    let (_root, dir) = folder();
+    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+    let (mut client, mut observer) = (cluster.client(0), cluster.client(0));
+    let element = |nth: usize| format!("{nth:04}").repeat(VALUE_BYTES / 4);
+    for nth in 0..POPS + 1 {
+        client.text(&["RPUSH", &format!("queue{}", nth % 30), &element(nth)]);
+    }
+    // Small replies grow the connection's window until it covers the whole pipeline.
+    for _ in 0..100 {
+        client.text(&["PING"]);
+    }
+    let pops: String = (0..POPS).map(|nth| format!("LPOP queue{}\r\n", nth % 30)).collect();
+    client.send(pops.as_bytes()).expect("the node reads");
+
+    until("all pops to be applied", || (observer.text(&["DBSIZE"]) == "1").then_some(()));
+    let list = observer.text(&["CLIENT", "LIST"]);
+    let buffered = list.split_whitespace().filter_map(|field| field.strip_prefix("omem="));
+    let buffered: usize = buffered.map(|bytes| bytes.parse::<usize>().expect("a number")).sum();
+    assert!(buffered < 64 << 20, "{list}");
+
+    for nth in 0..POPS {
+        assert!(client.next_line() == element(nth), "reply {nth}");
+    }
+    assert_eq!(client.text(&["LLEN", "queue0"]), "1");
+}
+
+#[test]
+fn a_script_may_return_nan_even_in_the_log_of_the_last_release() {
+    let Some(released) = Release::Second.program() else { return };
+    let (_root, dir) = folder();
+    let data = dir.join("data");
+    let script = ["EVAL", "redis.call('INCR', 'runs'); return {double = 0/0}", "0"];
+
+    let cluster = Cluster::by(Command::new(released), 1, &data, &dir, 1);
+    assert!(!matches!(cluster.client(0).try_run(&script), Ok(Ok(_))));
+    drop(cluster);
+
+    let cluster = Cluster::of_nodes(1, &data, &dir, 1);
+    let mut client = cluster.client(0);
+    assert_eq!(client.text(&script), "nan");
+    assert_eq!(client.text(&["GET", "runs"]), "2");
+}
+
+#[test]
+fn a_pipeline_of_huge_reads_gets_every_reply_at_every_node() {
+    const VALUE_BYTES: usize = 8_000_000;
+    const READS: usize = 70;
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    cluster.client(0).text(&["SETRANGE", "big", &(VALUE_BYTES - 1).to_string(), "x"]);
+    for node in 0..3 {
+        let mut client = cluster.client(node);
+        client.send("GET big\r\n".repeat(READS).as_bytes()).expect("the node reads");
+        for _ in 0..READS {
+            assert_eq!(client.next_line().len(), VALUE_BYTES);
+        }
+    }
+}

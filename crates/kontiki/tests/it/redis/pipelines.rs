@@ -1,0 +1,252 @@
+//! Differential pipelining tests: random pipelines from stock clients get the same replies as from
+//! redis-server, and never hang.
+//!
+//! `tests/clients/pipelines` generates and compares them. It prints its own seed first, and a seed
+//! for each failing pipeline. `KONTIKI_PIPELINES_SEED` replays a single pipeline.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::redis::cluster_clients::{
+    INSTALLING, Store, installed, redis_py, run, scripts, skipped,
+};
+use crate::support::cluster::{Cluster, folder, until};
+use crate::support::harness::{amount, is_full};
+
+/// A redis-server on a free port, killed on drop.
+pub(crate) struct Redis {
+    server: Child,
+    pub(crate) port: u16,
+}
+
+impl Redis {
+    /// Starts the server, or returns `None` if it is not installed.
+    pub(crate) fn start() -> Option<Self> {
+        let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let port = free.local_addr().expect("bound").port();
+        drop(free);
+        let mut command = Command::new("redis-server");
+        command.args(["--bind", "127.0.0.1", "--save", "", "--port", &port.to_string()]);
+        let server = match command.stdout(Stdio::null()).spawn() {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
+            server => server.expect("it starts"),
+        };
+        let redis = Self { server, port };
+        let limit = Instant::now() + Duration::from_secs(30);
+        while TcpStream::connect(("127.0.0.1", port)).is_err() {
+            assert!(Instant::now() < limit, "redis-server does not listen");
+            std::thread::sleep(Duration::from_millis(10));
+        }
+        Some(redis)
+    }
+}
+
+impl Drop for Redis {
+    fn drop(&mut self) {
+        let _ = self.server.kill();
+        let _ = self.server.wait();
+    }
+}
+
+/// Returns the command line of client.js, or `None` if its libraries cannot be installed.
+fn node() -> Option<Vec<String>> {
+    let _one = INSTALLING.lock();
+    let (home, from) = (installed("client-pipelines"), scripts().join("pipelines"));
+    for file in ["package.json", "package-lock.json", "client.js"] {
+        std::fs::copy(from.join(file), home.join(file)).expect("copied");
+    }
+    if !home.join("node_modules/redis").exists() {
+        let done = run(Command::new("npm").args(["ci", "--silent"]).current_dir(&home));
+        done.filter(|(done, _)| *done)?;
+    }
+    Some(vec!["node".to_owned(), home.join("client.js").display().to_string()])
+}
+
+fn pipelines_are_answered_as_by_redis(groups: u32, count: u32) {
+    let (Some(redis), Some(node), Some(python)) = (Redis::start(), node(), redis_py("client"))
+    else {
+        return skipped("redis-server, redis-py, ioredis or node-redis cannot be had");
+    };
+    let store = Store::with_memory(groups, "512MiB");
+    let mut command = Command::new(python.get_program());
+    command.arg(scripts().join("pipelines/pipelines.py"));
+    command.args(["--redis", &redis.port.to_string(), "--ports"]).args(&store.ports);
+    command.arg("--node").args(node);
+    match std::env::var("KONTIKI_PIPELINES_SEED") {
+        Ok(seed) => command.args(["--count", "1", "--seed", &seed]),
+        Err(_) => command.args(["--count", &count.to_string()]),
+    };
+    let (done, said) = run(&mut command).expect("it was installed");
+    println!("{said}");
+    assert!(done, "{groups} groups: {said}");
+}
+
+#[test]
+fn pipelines_are_answered_as_by_redis_in_one_group() {
+    pipelines_are_answered_as_by_redis(1, if is_full() { 5000 } else { 150 });
+}
+
+#[test]
+fn pipelines_are_answered_as_by_redis_in_several_groups() {
+    pipelines_are_answered_as_by_redis(3, if is_full() { 5000 } else { 150 });
+}
+
+/// Pipelines `commands`, and returns the first line of each reply, or the whole of a bulk string.
+fn replies_to(port: &str, commands: &[Vec<Vec<u8>>]) -> Vec<String> {
+    let stream = TcpStream::connect(format!("127.0.0.1:{port}")).expect("it listens");
+    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a socket");
+    let mut writer = stream.try_clone().expect("a socket");
+    let mut reader = BufReader::new(stream);
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            for args in commands {
+                let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
+                for arg in args {
+                    bytes.extend(format!("${}\r\n", arg.len()).bytes());
+                    bytes.extend_from_slice(arg);
+                    bytes.extend(b"\r\n");
+                }
+                writer.write_all(&bytes).expect("the server reads");
+            }
+        });
+        let mut reply = || {
+            let mut line = String::new();
+            assert!(reader.read_line(&mut line).expect("a reply in time") > 0, "closed");
+            if let Some(length) = line.strip_prefix('$').and_then(|text| text.trim().parse().ok()) {
+                let mut rest: Vec<u8> = vec![0; length];
+                reader.read_exact(&mut rest).expect("the whole of it");
+                reader.read_line(&mut String::new()).expect("its end");
+            }
+            line
+        };
+        commands.iter().map(|_| reply()).collect()
+    })
+}
+
+fn frames_dropped(address: &str) -> String {
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("written");
+    let mut page = String::new();
+    stream.read_to_string(&mut page).expect("text");
+    let line = page.lines().find(|line| line.starts_with("kontiki_frames_dropped_total"));
+    line.expect("the metric").to_owned()
+}
+
+#[test]
+fn clients_that_write_fast_are_read_more_slowly_and_see_no_error() {
+    let store = Store::with_memory(1, "512MiB");
+    let value = vec![b'v'; 100_000];
+    let sets = |client: usize| -> Vec<Vec<Vec<u8>>> {
+        let key = |number| format!("{client}:{number}").into_bytes();
+        (0..amount(600, 100)).map(|at| vec![b"SET".to_vec(), key(at), value.clone()]).collect()
+    };
+    std::thread::scope(|scope| {
+        for (client, port) in store.ports.iter().enumerate() {
+            scope.spawn(move || {
+                let replies = replies_to(port, &sets(client));
+                assert!(replies.iter().all(|reply| reply == "+OK\r\n"), "{replies:?}");
+            });
+        }
+    });
+    for address in &store.metrics {
+        assert_eq!(frames_dropped(address), "kontiki_frames_dropped_total 0");
+    }
+    // One 50 MB reply. The connection then stays usable, and gets as much again in many replies.
+    let mut commands = vec![vec![b"MGET".to_vec()]];
+    commands[0].extend(vec![b"0:1".to_vec(); 500]);
+    commands.extend(vec![vec![b"GET".to_vec(), b"0:1".to_vec()]; 500]);
+    let replies = replies_to(&store.ports[0], &commands);
+    assert!(replies[0].starts_with("-ERR the reply has 50000000 bytes, and output-bytes-max"));
+    assert!(replies[1..].iter().all(|reply| reply == "$100000\r\n"), "{replies:?}");
+}
+
+#[test]
+fn writes_on_many_slots_follow_each_other_though_the_leader_is_killed() {
+    const BOTH: &str =
+        "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('RPUSH', KEYS[2], ARGV[1])";
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 1);
+    let leader = cluster.leader(0, 1);
+    let other = &cluster.nodes[(leader + 1) % 3].resp;
+    let count = amount(50_000, 10_000);
+    let command = |number: usize| match number % 4 {
+        // Mix single-slot writes with scripts that span slots.
+        0 => vec!["RPUSH".to_owned(), "a".to_owned(), number.to_string()],
+        _ => ["EVAL", BOTH, "2", "a", "b", &number.to_string()].map(str::to_owned).to_vec(),
+    };
+    let commands = (0..count).map(|number| command(number).into_iter().map(String::into_bytes));
+    let commands: Vec<Vec<Vec<u8>>> = commands.map(Iterator::collect).collect();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut client = crate::support::cluster::Client::new(other);
+            until("a quarter of them", || {
+                let length: usize = client.text(&["LLEN", "a"]).parse().ok()?;
+                (length > count / 4).then_some(())
+            });
+            cluster.kill(leader);
+        });
+        let port = other.rsplit(':').next().expect("a port");
+        let (mut in_a, mut in_b) = (0, 0);
+        for (number, reply) in replies_to(port, &commands).into_iter().enumerate() {
+            in_a += 1;
+            in_b += usize::from(number % 4 > 0);
+            let expected = if number % 4 == 0 { in_a } else { in_b };
+            assert_eq!(reply, format!(":{expected}\r\n"), "of command {number}");
+        }
+    });
+}
+
+#[test]
+fn a_slow_script_keeps_its_place_in_a_pipeline_of_quick_ones() {
+    const SCRIPT: &str = "for _ = 1, ARGV[1] do end return redis.call('INCR', KEYS[1])";
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 1);
+    let follower = &cluster.nodes[(cluster.leader(0, 1) + 1) % 3].resp;
+    let command = |number: usize| {
+        let turns = if number % 1000 == 100 { "8000000" } else { "0" };
+        ["EVAL", SCRIPT, "1", "n", turns].map(|word| word.as_bytes().to_vec()).to_vec()
+    };
+    let commands: Vec<_> = (0..3000).map(command).collect();
+    let port = follower.rsplit(':').next().expect("a port");
+    for (count, reply) in (1..).zip(replies_to(port, &commands)) {
+        assert_eq!(reply, format!(":{count}\r\n"));
+    }
+}
+
+/// Large reads are offloaded to other threads, where they must not pile up unread replies.
+#[test]
+fn large_replies_that_nobody_reads_are_not_made() {
+    const MEMBERS: usize = 100_000;
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 1);
+    let node = &cluster.nodes[0];
+    let mut client = cluster.client(0);
+    for first in (0..MEMBERS).step_by(5000) {
+        let member = |number| format!("{number}-{}", "x".repeat(50));
+        let members: Vec<String> = (first..first + 5000).map(member).collect();
+        let words = ["SADD", "set"].into_iter().chain(members.iter().map(String::as_str));
+        client.text(&words.collect::<Vec<_>>());
+    }
+    // 6 GB in 1,000 replies.
+    let all = b"*2\r\n$8\r\nSMEMBERS\r\n$3\r\nset\r\n".repeat(50);
+    let ask = |_| {
+        let mut stream = TcpStream::connect(&node.resp).expect("it listens");
+        stream.write_all(&all).expect("written");
+        stream
+    };
+    let _streams: Vec<TcpStream> = (0..20).map(ask).collect();
+    let resident = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid));
+        let status = status.expect("the node runs");
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line");
+        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
+    };
+    for _ in 0..50 {
+        let mebibytes = resident();
+        assert!(mebibytes < 900, "{mebibytes} MiB");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    assert_eq!(client.text(&["SCARD", "set"]), MEMBERS.to_string());
+}

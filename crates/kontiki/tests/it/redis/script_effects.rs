@@ -1,0 +1,94 @@
+//! Scripts under contention: they are executed speculatively, and only the run that commits may be observable.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use crate::support::cluster::{Client, Cluster, folder, until};
+
+/// Keys of the first and of the last of three groups.
+const FIRST: &str = "{b}key";
+const LAST: &str = "{a}key";
+
+/// Runs a transaction. Returns whether it was executed.
+fn exec(client: &mut Client, commands: &[&[&str]]) -> bool {
+    client.text(&["MULTI"]);
+    commands.iter().for_each(|command| drop(client.text(command)));
+    // This client represents a null array by its length, -1.
+    client.run(&["EXEC"]).expect("no error").is_some_and(|replies| replies != "-1")
+}
+
+fn watch_protects_a_transaction_with_a_script(groups: u32) {
+    const SET: &str = "return redis.call('SET', KEYS[1], ARGV[1])";
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, groups);
+    cluster.client(0).text(&["SET", FIRST, "0"]);
+    let increment = |number: usize| {
+        let mut client = cluster.client(number % 3);
+        let attempt = |_: &u32| {
+            client.text(&["WATCH", FIRST]);
+            let next = (client.text(&["GET", FIRST]).parse::<u64>().unwrap() + 1).to_string();
+            match number {
+                0 => exec(&mut client, &[&["SET", FIRST, &next], &["INCR", LAST]]),
+                1 => exec(&mut client, &[&["EVAL", SET, "2", FIRST, LAST, &next]]),
+                _ => exec(&mut client, &[&["EVAL", SET, "1", FIRST, &next]]),
+            }
+        };
+        (0..40).filter(attempt).count()
+    };
+    let executed: usize = thread::scope(|scope| {
+        let clients: Vec<_> = (0..6).map(|number| scope.spawn(move || increment(number))).collect();
+        clients.into_iter().map(|client| client.join().expect("no error")).sum()
+    });
+    assert!(executed > 0);
+    assert_eq!(cluster.client(0).text(&["GET", FIRST]), executed.to_string());
+}
+
+#[test]
+fn watch_protects_scripts_in_one_group() {
+    watch_protects_a_transaction_with_a_script(1);
+}
+
+#[test]
+fn watch_protects_scripts_in_three_groups() {
+    watch_protects_a_transaction_with_a_script(3);
+}
+
+#[test]
+fn a_retried_script_publishes_and_is_counted_once() {
+    const RUNS: usize = 12;
+    const SCRIPT: &str =
+        "local n = redis.call('INCRBY', KEYS[1], 1) redis.call('PUBLISH', 'news', n) return n";
+    let (_root, dir) = folder();
+    let cluster = Cluster::up(&dir, 3);
+    let mut subscriber = cluster.client(1);
+    subscriber.text(&["SUBSCRIBE", "news"]);
+    let is_over = AtomicBool::new(false);
+    let mut answered: Vec<String> = thread::scope(|scope| {
+        // Keeps the script's key locked most of the time. Bounded, so that the scripts cannot starve.
+        scope.spawn(|| {
+            let mut client = cluster.client(2);
+            for _ in (0..200).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                exec(&mut client, &[&["INCR", FIRST], &["INCR", LAST]]);
+            }
+        });
+        let mut client = cluster.client(0);
+        let answered = (0..RUNS).map(|_| client.text(&["EVAL", SCRIPT, "1", FIRST])).collect();
+        is_over.store(true, Ordering::Relaxed);
+        answered
+    });
+    // Sent through the same leader, so it is ordered after the other messages.
+    cluster.client(0).text(&["EVAL", "return redis.call('PUBLISH', 'news', 'end')", "1", FIRST]);
+    let next = || subscriber.next_line().lines().last().map(str::to_owned);
+    let mut published: Vec<_> = std::iter::from_fn(next).take_while(|last| last != "end").collect();
+    published.sort();
+    answered.sort();
+    assert_eq!(published, answered);
+
+    let calls = |node| -> Option<usize> {
+        let info = cluster.client(node).text(&["INFO", "commandstats"]);
+        let line = info.lines().find_map(|line| line.strip_prefix("cmdstat_incrby:calls="))?;
+        line.split(',').next()?.parse().ok()
+    };
+    let counted = || Some((0..3).filter_map(calls).sum::<usize>()).filter(|calls| *calls >= RUNS);
+    assert_eq!(until("the command statistics", counted), RUNS);
+}

@@ -1,0 +1,101 @@
+//! The time and memory limits of scripts, on a real node.
+
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+
+use crate::support::cluster::{Client, Cluster, folder, until};
+use crate::support::harness::kontiki;
+
+const MEMORY_BYTES: u64 = 128 << 20;
+
+/// Starts one node, on which a script may use 48 MiB, and all slow scripts together 56 MiB.
+fn node(dir: &Path, groups: u32) -> Cluster {
+    let mut program = Command::new(kontiki());
+    program.env("KONTIKI_MEMORY", MEMORY_BYTES.to_string());
+    Cluster::by(program, 1, &dir.join("data"), dir, groups)
+}
+
+fn peak_bytes(client: &mut Client) -> Option<u64> {
+    let info = client.text(&["INFO", "memory"]);
+    info.lines().find_map(|line| line.strip_prefix("used_memory_peak:"))?.trim().parse().ok()
+}
+
+/// Runs the scripts concurrently, each on its own connection, and returns their replies.
+fn run_together(cluster: &Cluster, scripts: &[String]) -> Vec<Result<Option<String>, String>> {
+    thread::scope(|scope| {
+        let start = |(number, script): (usize, &String)| {
+            let (mut client, script) = (cluster.client(0), script.clone());
+            scope.spawn(move || client.run(&["EVAL", &script, "1", &format!("key{number}")]))
+        };
+        let threads: Vec<_> = scripts.iter().enumerate().map(start).collect();
+        threads.into_iter().map(|thread| thread.join().expect("no panic")).collect()
+    })
+}
+
+#[test]
+fn greedy_scripts_fail_without_effect_and_the_node_stays_within_its_memory() {
+    let (_root, dir) = folder();
+    let cluster = node(&dir, 3);
+    let scripts = [
+        "return t",
+        "return #cmsgpack.pack(t)",
+        "return #table.concat(t)",
+        "return redis.call('exists', unpack(t))",
+        "return #string.rep('x', 2000):gsub('x', {x = s})",
+        "for i = 1, 2000 do redis.call('publish', 'c', s) end",
+        "for i = 1, 2000 do t[i] = s .. i end",
+        "for i = 1, 2000 do redis.call('setrange', '{' .. KEYS[1] .. '}' .. i, 2^20, 'x') end",
+    ];
+    let scripts = scripts.map(|script| {
+        format!(
+            "redis.call('set', KEYS[1], 1)
+             local s, t = string.rep('x', 2^20), {{}}
+             for i = 1, 2000 do t[i] = s end {script}"
+        )
+    });
+    // Which limit a script hits first depends on the others.
+    for (script, reply) in scripts.iter().zip(run_together(&cluster, &scripts)) {
+        assert!(reply.is_err(), "{script}");
+    }
+    let mut client = cluster.client(0);
+    let refusal = client.run(&["EVAL", &scripts[0], "1", "key0"]).expect_err("too large");
+    assert!(refusal.contains("a script may use at most 50331648 bytes"), "{refusal}");
+    assert_eq!(client.text(&["DBSIZE"]), "0");
+    if let Some(peak) = peak_bytes(&mut client) {
+        assert!(peak < MEMORY_BYTES * 3 / 2, "{} MiB", peak >> 20);
+    }
+}
+
+#[test]
+fn scripts_that_do_not_fit_together_take_turns() {
+    let (_root, dir) = folder();
+    let cluster = node(&dir, 1);
+    let script = "local s, t = string.rep('x', 2^20), {}
+                  for i = 1, 30 do t[i] = s .. i end
+                  return redis.call('incr', KEYS[1])";
+    let replies = run_together(&cluster, &vec![script.to_owned(); 4]);
+    assert_eq!(replies, vec![Ok(Some("1".to_owned())); 4]);
+}
+
+#[test]
+fn a_long_library_call_blocks_neither_other_scripts_nor_script_kill() {
+    let (_root, dir) = folder();
+    let cluster = node(&dir, 1);
+    let (mut victim, mut other) = (cluster.client(0), cluster.client(0));
+    for script in [
+        "table.insert({}, -2^31, 1)",
+        "local t = {} for i = 1, 20 do t = {t, t, t, t} end return cmsgpack.pack(t)",
+        "return loadstring('return x' .. string.rep(' or x', 1e5))",
+    ] {
+        thread::scope(|scope| {
+            let running = scope.spawn(|| victim.run(&["EVAL", script, "0"]));
+            until("a script to kill", || {
+                assert_eq!(other.text(&["EVAL", "return 1", "0"]), "1");
+                other.run(&["SCRIPT", "KILL"]).ok()
+            });
+            let refusal = running.join().expect("no panic").expect_err("killed");
+            assert!(refusal.starts_with("ERR Script killed by user"), "{script}: {refusal}");
+        });
+    }
+}

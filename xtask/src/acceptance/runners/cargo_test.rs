@@ -1,0 +1,59 @@
+//! Acceptance items backed by Cargo tests. A full run executes them in release mode; CI runs them
+//! with the workspace tests.
+
+use anyhow::{Result, ensure};
+use std::time::Duration;
+
+use super::discovery;
+use crate::acceptance::{Context, Figures};
+use crate::program::Program;
+
+/// A test, identified by package and name.
+pub struct CargoTest {
+    pub package: &'static str,
+    pub name: &'static str,
+}
+
+const LIMIT: Duration = Duration::from_secs(18 * 60);
+
+impl CargoTest {
+    pub fn run(&self, context: &Context) -> Result<Figures> {
+        self.run_with(context, &[])
+    }
+
+    /// Like [`CargoTest::run`], with extra environment variables.
+    pub fn run_with(&self, context: &Context, environment: &[(&str, &str)]) -> Result<Figures> {
+        if context.small {
+            return discovery::run(context, self.package, &[self.name]);
+        }
+        let mut cargo = Program::new("cargo");
+        for (key, value) in environment {
+            cargo = cargo.env(key, value);
+        }
+        let said = cargo
+            .args(["test", "--release", "--locked", "-p", self.package, self.name])
+            .in_directory(&context.root)
+            .output_within(LIMIT)?;
+        let found = passed(&said);
+        ensure!(found > 0, "{} has no test {}", self.package, self.name);
+        Ok(Figures::from_iter([("tests".to_string(), found.into())]))
+    }
+}
+
+/// Counts the passed tests in the output of `cargo test`.
+pub fn passed(said: &str) -> usize {
+    let results = said.lines().filter_map(|line| line.strip_prefix("test result: ok. "));
+    let counts = results.filter_map(|rest| rest.split(' ').next()?.parse::<usize>().ok());
+    counts.sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::passed;
+
+    #[test]
+    fn tests_are_counted() {
+        let said = "test result: ok. 2 passed; 0 failed\ntest result: ok. 1 passed; 0 failed\n";
+        assert_eq!(passed(said), 3);
+    }
+}

@@ -1,0 +1,76 @@
+//! Project-specific lints, run as the gate's `house` step.
+//!
+//! Each lint is a function from a [`Tree`] to its findings, in its own module with tests that
+//! inject violations. One more test runs all lints on the real tree.
+
+mod architecture;
+mod cycles;
+mod determinism;
+mod doc_commands;
+mod file_size;
+mod layers;
+mod links;
+mod machine_paths;
+mod modules;
+mod placeholders;
+mod unreachable_files;
+mod unused_dependencies;
+
+pub use architecture::BINARY;
+
+use crate::tree::Tree;
+use std::fmt;
+
+/// A lint violation.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// The file, and the line number if there is one.
+    pub place: String,
+    pub what: String,
+    pub hint: &'static str,
+}
+
+impl Finding {
+    fn at(path: &str, line: usize, what: impl Into<String>, hint: &'static str) -> Finding {
+        Finding { place: format!("{path}:{line}"), what: what.into(), hint }
+    }
+
+    fn in_file(path: &str, what: impl Into<String>, hint: &'static str) -> Finding {
+        Finding { place: path.to_string(), what: what.into(), hint }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}\n  hint: {}", self.place, self.what, self.hint)
+    }
+}
+
+/// Runs all lints on `tree`.
+pub fn inspect(tree: &Tree) -> Vec<Finding> {
+    let rules: [fn(&Tree) -> Vec<Finding>; 10] = [
+        layers::inspect,
+        determinism::inspect,
+        placeholders::inspect,
+        machine_paths::inspect,
+        unused_dependencies::inspect,
+        unreachable_files::inspect,
+        file_size::inspect,
+        doc_commands::inspect,
+        links::inspect,
+        cycles::inspect,
+    ];
+    rules.iter().flat_map(|rule| rule(tree)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_project_keeps_its_house_rules() {
+        let tree = Tree::read(&crate::root()).expect("the tree can be read");
+        let findings: Vec<String> = inspect(&tree).iter().map(Finding::to_string).collect();
+        assert!(findings.is_empty(), "{}", findings.join("\n"));
+    }
+}
