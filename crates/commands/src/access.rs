@@ -75,7 +75,7 @@ pub trait Access {
     fn scan(&self, from: ScanPosition, limit: usize) -> Vec<Bytes>;
 
     /// Reports a corrupt stored value. The running command's reply is then discarded.
-    fn is_damaged(&self, found: BadBytes);
+    fn is_damaged(&self, error: BadBytes);
 
     /// Returns the number of live keys.
     fn len(&self) -> u64;
@@ -101,8 +101,8 @@ pub trait Access {
     }
 
     /// Returns the source of the cached script with this SHA-1, given in lower-case hexadecimal.
-    fn script(&self, sum: &[u8]) -> Option<Bytes> {
-        let _ = sum;
+    fn script(&self, sha1: &[u8]) -> Option<Bytes> {
+        let _ = sha1;
         None
     }
 
@@ -112,9 +112,9 @@ pub trait Access {
             let mut limit = 64;
             loop {
                 let keys = self.scan(ScanPosition::start_of(*slot), limit);
-                let inside = keys.iter().take_while(|key| Slot::of(key) == *slot).count();
-                if inside < limit {
-                    return inside as u64;
+                let in_slot = keys.iter().take_while(|key| Slot::of(key) == *slot).count();
+                if in_slot < limit {
+                    return in_slot as u64;
                 }
                 limit *= 2;
             }
@@ -177,9 +177,9 @@ pub trait AccessMut: Access {
         0
     }
 
-    /// Discards all but the first `told` notifications.
-    fn take_back(&mut self, told: usize) {
-        let _ = told;
+    /// Discards all but the first `count` notifications.
+    fn take_back(&mut self, count: usize) {
+        let _ = count;
     }
 
     /// Deletes all live keys, or only those of the selected database.

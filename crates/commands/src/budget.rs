@@ -245,8 +245,8 @@ impl Usage {
         Some(Reply::Error(format!("ERR the request exceeds {limit}; {outcome}").into()))
     }
 
-    fn of_key<T>(&self, key: &[u8], change: impl FnOnce(&mut KeyUsage) -> T) -> T {
-        change(self.keys.borrow_mut().entry(hash64(0, key)).or_default())
+    fn of_key<T>(&self, key: &[u8], update: impl FnOnce(&mut KeyUsage) -> T) -> T {
+        update(self.keys.borrow_mut().entry(hash64(0, key)).or_default())
     }
 }
 
@@ -326,12 +326,12 @@ impl<'a> Meter<'a> {
     /// Charges work on the value of `key`. The first few scans of each key are free.
     pub(crate) fn scan(self, key: &[u8], steps: u64) -> Result<(), Reply> {
         if let Some(usage) = self.charged().filter(|_| steps > COMMAND_STEPS) {
-            let more = usage.of_key(key, |key| {
-                let more = steps.saturating_sub(key.scanned);
-                key.scanned += more;
-                more
+            let increase = usage.of_key(key, |key| {
+                let increase = steps.saturating_sub(key.scanned);
+                key.scanned += increase;
+                increase
             });
-            add(&usage.allowance, more.saturating_mul(FREE_SCANS));
+            add(&usage.allowance, increase.saturating_mul(FREE_SCANS));
         }
         self.work(steps)
     }

@@ -52,64 +52,64 @@ pub enum Used {
 #[derive(Debug)]
 pub struct Uses {
     /// Whether the policy is LFU rather than LRU.
-    pub counts: bool,
+    pub is_lfu: bool,
     since: LogTime,
-    marks: Vec<Cell<Bucket>>,
+    buckets: Vec<Cell<Bucket>>,
     uses: Cell<u64>,
 }
 
 impl Uses {
-    /// Creates an empty table. `counts` selects LFU instead of LRU.
-    pub fn new(counts: bool, now: LogTime) -> Self {
+    /// Creates an empty table. `is_lfu` selects LFU instead of LRU.
+    pub fn new(is_lfu: bool, now: LogTime) -> Self {
         Self {
-            counts,
+            is_lfu,
             since: now,
-            marks: vec![Cell::new(Bucket::from(LFU_INITIAL)); 1024],
+            buckets: vec![Cell::new(Bucket::from(LFU_INITIAL)); 1024],
             uses: Cell::new(0),
         }
     }
 
     /// Grows the table to fit `keys` keys.
     pub fn make_room(&mut self, keys: u64) {
-        while keys > self.marks.len() as u64 && self.marks.len() < BUCKETS_MAX {
+        while keys > self.buckets.len() as u64 && self.buckets.len() < BUCKETS_MAX {
             // Duplicate the buckets, so that a key finds its statistics in either half.
-            let again = self.marks.clone();
-            self.marks.extend(again);
+            let copy = self.buckets.clone();
+            self.buckets.extend(copy);
         }
     }
 
-    fn mark(&self, place: ScanPosition) -> &Cell<Bucket> {
-        &self.marks[place.number() as usize & (self.marks.len() - 1)]
+    fn mark(&self, position: ScanPosition) -> &Cell<Bucket> {
+        &self.buckets[position.number() as usize & (self.buckets.len() - 1)]
     }
 
     fn seconds(&self, now: LogTime) -> u64 {
         now.0.saturating_sub(self.since.0) / 1000
     }
 
-    /// Records an access to the key at `place`.
-    pub fn note(&self, place: ScanPosition, now: LogTime) {
-        let count = self.of(place, now).frequency;
+    /// Records an access to the key at `position`.
+    pub fn note(&self, position: ScanPosition, now: LogTime) {
+        let count = self.of(position, now).frequency;
         let uses = self.uses.get() + 1;
         self.uses.set(uses);
-        let above = u64::from(count.saturating_sub(LFU_INITIAL));
-        let rises = hash64(uses, b"use").is_multiple_of(above * LFU_LOG_FACTOR + 1);
-        let count = count.saturating_add(u8::from(rises));
-        self.mark(place).set((self.seconds(now) as Bucket) << 8 | Bucket::from(count));
+        let excess = u64::from(count.saturating_sub(LFU_INITIAL));
+        let increments = hash64(uses, b"use").is_multiple_of(excess * LFU_LOG_FACTOR + 1);
+        let count = count.saturating_add(u8::from(increments));
+        self.mark(position).set((self.seconds(now) as Bucket) << 8 | Bucket::from(count));
     }
 
-    /// Returns the statistic that the policy uses for the key at `place`.
-    pub fn asked(&self, place: ScanPosition, now: LogTime) -> Used {
-        let Use { idle, frequency } = self.of(place, now);
-        if self.counts { Used::Often(frequency) } else { Used::Idle(idle) }
+    /// Returns the statistic that the policy uses for the key at `position`.
+    pub fn asked(&self, position: ScanPosition, now: LogTime) -> Used {
+        let Use { idle, frequency } = self.of(position, now);
+        if self.is_lfu { Used::Often(frequency) } else { Used::Idle(idle) }
     }
 
-    /// Returns the idle time and decayed LFU counter of the key at `place`.
-    pub fn of(&self, place: ScanPosition, now: LogTime) -> Use {
-        let mark = self.mark(place).get();
-        let since = self.seconds(now).wrapping_sub(u64::from(mark >> 8)) & SECONDS_MAX;
-        let idle = if since > SECONDS_MAX - CLOCK_STEP_MAX { 0 } else { since };
+    /// Returns the idle time and decayed LFU counter of the key at `position`.
+    pub fn of(&self, position: ScanPosition, now: LogTime) -> Use {
+        let bucket = self.mark(position).get();
+        let elapsed = self.seconds(now).wrapping_sub(u64::from(bucket >> 8)) & SECONDS_MAX;
+        let idle = if elapsed > SECONDS_MAX - CLOCK_STEP_MAX { 0 } else { elapsed };
         let minutes = u8::try_from(idle / 60).unwrap_or(u8::MAX);
-        Use { idle, frequency: (mark as u8).saturating_sub(minutes) }
+        Use { idle, frequency: (bucket as u8).saturating_sub(minutes) }
     }
 }
 
@@ -118,29 +118,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_used_often_and_lately_is_told_from_what_is_not() {
-        let mut uses = Uses::new(false, LogTime(5_000));
+    fn tracks_recency_and_frequency() {
+        let mut table = Uses::new(false, LogTime(5_000));
         let (often, once) = (ScanPosition::of(b"often"), ScanPosition::of(b"once"));
-        uses.note(once, LogTime(5_000));
+        table.note(once, LogTime(5_000));
         for second in 0..100 {
-            uses.note(often, LogTime(5_000 + second * 1000));
+            table.note(often, LogTime(5_000 + second * 1000));
         }
-        uses.make_room(5_000);
+        table.make_room(5_000);
         let now = LogTime(110_000);
-        assert_eq!(uses.asked(often, now), Used::Idle(6));
-        assert_eq!((uses.of(often, now).idle, uses.of(once, now).idle), (6, 105));
-        assert!(uses.of(often, now).frequency > uses.of(once, now).frequency + 2);
-        assert_eq!(uses.of(often, LogTime(100_000_000)).frequency, 0);
+        assert_eq!(table.asked(often, now), Used::Idle(6));
+        assert_eq!((table.of(often, now).idle, table.of(once, now).idle), (6, 105));
+        assert!(table.of(often, now).frequency > table.of(once, now).frequency + 2);
+        assert_eq!(table.of(often, LogTime(100_000_000)).frequency, 0);
     }
 
     #[test]
-    fn the_order_holds_when_the_seconds_begin_anew() {
-        let uses = Uses::new(false, LogTime(0));
+    fn idle_time_survives_clock_wraparound() {
+        let table = Uses::new(false, LogTime(0));
         let (before, after) = (ScanPosition::of(b"before"), ScanPosition::of(b"after"));
         let at = |seconds: u64| LogTime((SECONDS_MAX + seconds) * 1000);
-        uses.note(before, at(0));
-        uses.note(after, at(50));
-        assert_eq!((uses.of(before, at(60)).idle, uses.of(after, at(60)).idle), (60, 10));
-        assert_eq!(uses.of(after, at(49)).idle, 0);
+        table.note(before, at(0));
+        table.note(after, at(50));
+        assert_eq!((table.of(before, at(60)).idle, table.of(after, at(60)).idle), (60, 10));
+        assert_eq!(table.of(after, at(49)).idle, 0);
     }
 }

@@ -60,7 +60,9 @@ impl EventFlags {
     pub fn parse(text: &str) -> Option<Self> {
         let bit = |letter: u8| match letter {
             b'A' => Some(ALL),
-            letter => LETTERS.iter().position(|one| *one == letter).map(|place| 1 << place),
+            letter => {
+                LETTERS.iter().position(|candidate| *candidate == letter).map(|index| 1 << index)
+            }
         };
         text.bytes().try_fold(Self::NONE, |flags, letter| Some(Self(flags.0 | bit(letter)?)))
     }
@@ -76,7 +78,10 @@ impl EventFlags {
     }
 
     fn has(self, letter: u8) -> bool {
-        LETTERS.iter().position(|one| *one == letter).is_some_and(|place| self.0 >> place & 1 == 1)
+        LETTERS
+            .iter()
+            .position(|candidate| *candidate == letter)
+            .is_some_and(|index| self.0 >> index & 1 == 1)
     }
 
     /// Returns whether `class` and at least one channel type are enabled.
@@ -98,8 +103,8 @@ impl EventFlags {
 impl fmt::Display for EventFlags {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let has_all = self.0 & ALL == ALL;
-        let shown = if has_all { self.0 & !(ALL | NEW) } else { self.0 };
-        let letters = LETTERS.iter().enumerate().filter(|(place, _)| shown >> place & 1 == 1);
+        let displayed = if has_all { self.0 & !(ALL | NEW) } else { self.0 };
+        let letters = LETTERS.iter().enumerate().filter(|(index, _)| displayed >> index & 1 == 1);
         let text: String = letters.map(|(_, letter)| char::from(*letter)).collect();
         write!(out, "{}{text}", if has_all { "A" } else { "" })
     }
@@ -145,8 +150,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_setting_reads_and_shows_as_in_redis() {
-        for (text, shown) in [
+    fn flags_parse_and_display_like_redis() {
+        for (text, displayed) in [
             ("KEA", "AKE"),
             ("Ex", "xE"),
             ("g$lshzxetdnm", "Am"),
@@ -156,13 +161,13 @@ mod tests {
             ("", ""),
         ] {
             let flags = EventFlags::parse(text).map(|flags| flags.to_string());
-            assert_eq!(flags.as_deref(), Some(shown), "{text}");
+            assert_eq!(flags.as_deref(), Some(displayed), "{text}");
         }
         assert_eq!(EventFlags::parse("Q"), None);
     }
 
     #[test]
-    fn a_class_needs_a_channel() {
+    fn class_requires_channel_type() {
         let wants = |text, class| EventFlags::parse(text).is_some_and(|flags| flags.wants(class));
         assert!(wants("Kx", EventClass::Expired) && wants("AE", EventClass::Hash));
         assert!(!wants("x", EventClass::Expired) && !wants("AE", EventClass::New));

@@ -13,7 +13,7 @@ mod tests {
 
     /// The first three are the FIPS 180 test vectors; the others end at block boundaries.
     #[test]
-    fn sums_are_those_of_the_standard() {
+    fn matches_test_vectors() {
         assert_eq!(sha1_hex(b"abc"), "a9993e364706816aba3e25717850c26c9cd0d89d");
         assert_eq!(sha1_hex(b""), "da39a3ee5e6b4b0d3255bfef95601890afd80709");
         let two_blocks = b"abcdbcdecdefdefgefghfghighijhijkijkljklmklmnlmnomnopnopq";

@@ -21,17 +21,17 @@ struct ParticipantKey {
 
 /// The state that a cross-group transaction reads and modifies.
 pub struct Joined<'a> {
-    own: &'a mut dyn AccessMut,
+    local: &'a mut dyn AccessMut,
     foreign: BTreeMap<Bytes, ParticipantKey>,
 }
 
 impl<'a> Joined<'a> {
     /// Creates a view of the local keys and the values that the participants sent.
-    pub fn new(own: &'a mut dyn AccessMut, decision: &Decision) -> Result<Self, BadBytes> {
+    pub fn new(local: &'a mut dyn AccessMut, decision: &Decision) -> Result<Self, BadBytes> {
         let foreign = decision.records()?.into_iter();
         let foreign =
             foreign.map(|(key, record)| (key, ParticipantKey { record, is_changed: false }));
-        Ok(Self { own, foreign: foreign.collect() })
+        Ok(Self { local, foreign: foreign.collect() })
     }
 
     /// Returns the bytes of the values written to the participants' keys.
@@ -50,7 +50,7 @@ impl<'a> Joined<'a> {
 
     fn put_foreign(&mut self, key: &[u8], record: Option<Record>) -> bool {
         let Some(foreign) = self.foreign.get_mut(key) else { return false };
-        record.iter().for_each(|record| self.own.meter().write(key, &record.value));
+        record.iter().for_each(|record| self.local.meter().write(key, &record.value));
         *foreign = ParticipantKey { record, is_changed: true };
         true
     }
@@ -58,55 +58,55 @@ impl<'a> Joined<'a> {
 
 impl Access for Joined<'_> {
     fn now(&self) -> LogTime {
-        self.own.now()
+        self.local.now()
     }
 
     fn level(&self) -> ClusterVersion {
-        self.own.level()
+        self.local.level()
     }
 
     fn meter(&self) -> Meter<'_> {
-        self.own.meter()
+        self.local.meter()
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        let Some(foreign) = self.foreign.get(key) else { return self.own.get(key) };
+        let Some(foreign) = self.foreign.get(key) else { return self.local.get(key) };
         let record =
             foreign.record.clone().filter(|record| self.meter().read(key, &record.value))?;
         record.expires.is_none_or(|expires| expires > self.now()).then_some(record)
     }
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
-        if self.foreign.contains_key(key) { self.get(key) } else { self.own.look_up(key) }
+        if self.foreign.contains_key(key) { self.get(key) } else { self.local.look_up(key) }
     }
 
     fn version(&self, key: &[u8]) -> u64 {
         // The participant validated the watched version when it took the lock.
-        if self.foreign.contains_key(key) { 0 } else { self.own.version(key) }
+        if self.foreign.contains_key(key) { 0 } else { self.local.version(key) }
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {
-        self.own.choose(database)
+        self.local.choose(database)
     }
 
     fn scan(&self, from: ScanPosition, limit: usize) -> Vec<Bytes> {
-        self.own.scan(from, limit)
+        self.local.scan(from, limit)
     }
 
-    fn is_damaged(&self, found: BadBytes) {
-        self.own.is_damaged(found);
+    fn is_damaged(&self, error: BadBytes) {
+        self.local.is_damaged(error);
     }
 
     fn len(&self) -> u64 {
-        self.own.len()
+        self.local.len()
     }
 
     fn random_key(&self, choice: u64) -> Option<Bytes> {
-        self.own.random_key(choice)
+        self.local.random_key(choice)
     }
 
     fn first_unserved(&self, first: Slot, last: Slot) -> Option<Slot> {
-        self.own.first_unserved(first, last)
+        self.local.first_unserved(first, last)
     }
 
     /// Returns `true`: the keys that the commands need were determined beforehand.
@@ -114,8 +114,8 @@ impl Access for Joined<'_> {
         true
     }
 
-    fn script(&self, sum: &[u8]) -> Option<Bytes> {
-        self.own.script(sum)
+    fn script(&self, sha1: &[u8]) -> Option<Bytes> {
+        self.local.script(sha1)
     }
 }
 
@@ -124,13 +124,13 @@ impl AccessMut for Joined<'_> {
         if self.foreign.contains_key(key) {
             self.put_foreign(key, Some(Record { value, expires, version: 0 }));
         } else {
-            self.own.put_value(key, value, expires);
+            self.local.put_value(key, value, expires);
         }
     }
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
         if !self.foreign.contains_key(key) {
-            self.own.set_expiry(key, expires);
+            self.local.set_expiry(key, expires);
         } else if let Some(record) = self.get(key) {
             self.put_foreign(key, Some(Record { expires, version: 0, ..record }));
         }
@@ -138,32 +138,32 @@ impl AccessMut for Joined<'_> {
 
     fn remove(&mut self, key: &[u8]) -> bool {
         if !self.foreign.contains_key(key) {
-            return self.own.remove(key);
+            return self.local.remove(key);
         }
         self.get(key).is_some() && self.put_foreign(key, None)
     }
 
     fn tell(&mut self, class: EventClass, name: &'static str, key: &[u8]) {
-        self.own.tell(class, name, key);
+        self.local.tell(class, name, key);
     }
 
     fn told(&self) -> usize {
-        self.own.told()
+        self.local.told()
     }
 
-    fn take_back(&mut self, told: usize) {
-        self.own.take_back(told);
+    fn take_back(&mut self, count: usize) {
+        self.local.take_back(count);
     }
 
     fn clear(&mut self) {
-        self.own.clear();
+        self.local.clear();
     }
 
     fn keep_script(&mut self, text: &Bytes, is_loaded: bool) {
-        self.own.keep_script(text, is_loaded);
+        self.local.keep_script(text, is_loaded);
     }
 
     fn forget_scripts(&mut self) {
-        self.own.forget_scripts();
+        self.local.forget_scripts();
     }
 }

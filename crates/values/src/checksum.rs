@@ -28,8 +28,8 @@ pub fn hash64(seed: u64, bytes: &[u8]) -> u64 {
 }
 
 fn absorb(state: u64, block: &[u8; 16]) -> u64 {
-    let all = u128::from_le_bytes(*block);
-    let (first, second) = (all as u64, (all >> 64) as u64);
+    let word = u128::from_le_bytes(*block);
+    let (first, second) = (word as u64, (word >> 64) as u64);
     // Add the second word again, so that it still contributes if `first` equals the state and
     // zeroes the product.
     fold(state ^ first, second ^ K[3]).wrapping_add(second.rotate_left(29) ^ state)
@@ -45,13 +45,13 @@ pub fn hash128_of(seed: u64, parts: &[&[u8]]) -> u128 {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let mut states = [seed, !seed].map(|seed| fold(seed ^ K[0], length as u64 ^ K[1]));
     // A partial block carried over between parts, and its length.
-    let (mut begun, mut filled) = ([0; 16], 0);
+    let (mut partial, mut filled) = ([0; 16], 0);
     for part in parts {
         let (first, part) = part.split_at(part.len().min((16 - filled) % 16));
-        begun[filled..filled + first.len()].copy_from_slice(first);
+        partial[filled..filled + first.len()].copy_from_slice(first);
         filled += first.len();
         if filled == 16 {
-            states = states.map(|state| absorb(state, &begun));
+            states = states.map(|state| absorb(state, &partial));
             filled = 0;
         }
         let (blocks, rest) = part.as_chunks::<16>();
@@ -59,13 +59,13 @@ pub fn hash128_of(seed: u64, parts: &[&[u8]]) -> u128 {
             states = states.map(|state| absorb(state, block));
         }
         if !rest.is_empty() {
-            begun[..rest.len()].copy_from_slice(rest);
+            partial[..rest.len()].copy_from_slice(rest);
             filled = rest.len();
         }
     }
-    begun[filled..].fill(0);
+    partial[filled..].fill(0);
     let [high, low] = states.map(|state| {
-        let state = absorb(state, &begun);
+        let state = absorb(state, &partial);
         fold(state ^ K[2], state.rotate_left(32) ^ K[3])
     });
     u128::from(high) << 64 | u128::from(low)
@@ -78,16 +78,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_frozen() {
-        let found = [hash64(0, b""), hash64(1, b"123456789"), hash64(0, &[7; 40])];
+    fn hashes_are_stable() {
+        let hashes = [hash64(0, b""), hash64(1, b"123456789"), hash64(0, &[7; 40])];
         assert_eq!(
-            found,
+            hashes,
             [9_362_871_976_615_060_757, 16_283_455_335_312_652_592, 17_682_420_088_067_137_492]
         );
     }
 
     #[test]
-    fn parts_count_as_one() {
+    fn parts_hash_like_concatenation() {
         let bytes: Vec<u8> = (0..70).collect();
         for length in 0..=bytes.len() {
             let whole = &bytes[..length];
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn every_bit_and_the_length_count() {
+    fn every_bit_and_length_affect_hash() {
         let mut seen = BTreeSet::from([hash64(0, &[0; 40]), hash64(1, &[0; 40])]);
         for bit in 0..320 {
             let mut bytes = [0; 40];

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn varints_survive_and_stay_within_64_bits() {
+    fn varints_round_trip_and_reject_overflow() {
         for number in [0, 1, 127, 128, 16383, 16384, u64::MAX - 1, u64::MAX] {
             let mut out = Vec::new();
             put_varint(&mut out, number);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_blob_never_reaches_beyond_the_buffer() {
+    fn rejects_blob_past_end() {
         let mut out = Vec::new();
         put_varint(&mut out, u64::MAX);
         assert!(Cursor::new(&out).blob().is_err());

@@ -62,7 +62,7 @@ impl Place {
 
     /// Returns the great-circle distance in metres, using the haversine formula.
     pub fn distance(self, other: Self) -> f64 {
-        let half_sine = |one: f64, other: f64| libm::sin((other * RADIANS - one * RADIANS) / 2.0);
+        let half_sine = |from: f64, other: f64| libm::sin((other * RADIANS - from * RADIANS) / 2.0);
         let v = half_sine(self.longitude, other.longitude);
         if v == 0.0 {
             return self.distance_north(other);
@@ -96,15 +96,15 @@ pub enum Area {
 }
 
 impl Area {
-    /// Returns the distance of `place` from `center`, if it is inside the area.
-    pub fn distance(self, center: Place, place: Place) -> Option<f64> {
-        let distance = || center.distance(place);
+    /// Returns the distance of `point` from `center`, if it is inside the area.
+    pub fn distance(self, center: Place, point: Place) -> Option<f64> {
+        let distance = || center.distance(point);
         match self {
             Self::Circle { radius } => Some(distance()).filter(|distance| *distance <= radius),
             Self::Box { width, height } => {
-                let beside = Place { longitude: center.longitude, ..place };
-                let is_inside = center.distance_north(place) <= height / 2.0
-                    && place.distance(beside) <= width / 2.0;
+                let same_latitude = Place { longitude: center.longitude, ..point };
+                let is_inside = center.distance_north(point) <= height / 2.0
+                    && point.distance(same_latitude) <= width / 2.0;
                 is_inside.then(distance)
             }
         }
@@ -112,7 +112,7 @@ impl Area {
 
     /// Returns non-overlapping score ranges that cover the area.
     pub fn scores(self, center: Place) -> Vec<Range<f64>> {
-        let (reach, half_width, half_height) = match self {
+        let (extent, half_width, half_height) = match self {
             Self::Circle { radius } => (radius, radius, radius),
             Self::Box { width, height } => {
                 let (width, height) = (width / 2.0, height / 2.0);
@@ -120,7 +120,7 @@ impl Area {
             }
         };
         let bounds = Bounds::around(center, half_width, half_height);
-        let mut steps = steps(reach, center.latitude);
+        let mut steps = steps(extent, center.latitude);
         let mut cell = Cell::around(center, steps, LATITUDE_MAX);
         if steps > 1 && !cell.neighbors_cover(&bounds) {
             steps -= 1;
@@ -152,26 +152,28 @@ struct Bounds {
 impl Bounds {
     fn around(center: Place, half_width: f64, half_height: f64) -> Self {
         let Place { longitude, latitude } = center;
-        let up = half_height / EARTH_RADIUS_METERS / RADIANS;
+        let latitude_delta = half_height / EARTH_RADIUS_METERS / RADIANS;
         // Circles of latitude are shorter towards the poles.
-        let edge = if latitude < 0.0 { latitude - up } else { latitude + up };
-        let aside = half_width / EARTH_RADIUS_METERS / libm::cos(edge * RADIANS) / RADIANS;
+        let edge =
+            if latitude < 0.0 { latitude - latitude_delta } else { latitude + latitude_delta };
+        let longitude_delta =
+            half_width / EARTH_RADIUS_METERS / libm::cos(edge * RADIANS) / RADIANS;
         Self {
-            longitudes: longitude - aside..longitude + aside,
-            latitudes: latitude - up..latitude + up,
+            longitudes: longitude - longitude_delta..longitude + longitude_delta,
+            latitudes: latitude - latitude_delta..latitude + latitude_delta,
         }
     }
 }
 
 /// Returns the precision at which a cell is about as large as the search radius.
-fn steps(mut reach: f64, latitude: f64) -> u32 {
+fn steps(mut extent: f64, latitude: f64) -> u32 {
     const HALF_EQUATOR_METERS: f64 = 20_037_726.37;
-    if reach == 0.0 {
+    if extent == 0.0 {
         return STEPS;
     }
     let mut steps = 1;
-    while reach < HALF_EQUATOR_METERS {
-        reach *= 2.0;
+    while extent < HALF_EQUATOR_METERS {
+        extent *= 2.0;
         steps += 1;
     }
     let towards_pole = i32::from(latitude.abs() > 66.0) + i32::from(latitude.abs() > 80.0);
@@ -189,20 +191,20 @@ struct Cell {
 }
 
 impl Cell {
-    fn around(place: Place, steps: u32, latitude_max: f64) -> Self {
+    fn around(point: Place, steps: u32, latitude_max: f64) -> Self {
         let number =
             |degrees: f64, max: f64| ((degrees + max) / (max + max) * f64::from(1 << steps)) as u32;
         Self {
             steps,
-            x: number(place.longitude, LONGITUDE_MAX),
-            y: number(place.latitude, latitude_max),
+            x: number(point.longitude, LONGITUDE_MAX),
+            y: number(point.latitude, latitude_max),
         }
     }
 
     fn of_bits(bits: u64) -> Self {
-        let every_second =
+        let deinterleave =
             |bits: u64| (0..32).map(|at| (bits >> (2 * at) & 1) << at).sum::<u64>() as u32;
-        Self { steps: STEPS, x: every_second(bits >> 1), y: every_second(bits) }
+        Self { steps: STEPS, x: deinterleave(bits >> 1), y: deinterleave(bits) }
     }
 
     fn bits(self) -> u64 {
@@ -246,13 +248,13 @@ impl Cell {
 
     /// Returns whether the bounding box extends into the given neighbour.
     fn needs(self, bounds: &Bounds, east: i32, north: i32) -> bool {
-        let leaves = |own: Range<f64>, wanted: &Range<f64>, by: i32| match by {
+        let extends_past = |cell: Range<f64>, bound: &Range<f64>, by: i32| match by {
             0 => true,
-            1.. => own.end <= wanted.end,
-            _ => own.start >= wanted.start,
+            1.. => cell.end <= bound.end,
+            _ => cell.start >= bound.start,
         };
-        leaves(self.longitudes(), &bounds.longitudes, east)
-            && leaves(self.latitudes(), &bounds.latitudes, north)
+        extends_past(self.longitudes(), &bounds.longitudes, east)
+            && extends_past(self.latitudes(), &bounds.latitudes, north)
     }
 }
 
@@ -275,9 +277,8 @@ mod tests {
     const PALERMO: Place = Place { longitude: 13.361389, latitude: 38.115556 };
     const CATANIA: Place = Place { longitude: 15.087269, latitude: 37.502669 };
 
-    /// The examples of Redis' documentation.
     #[test]
-    fn any_score_has_the_bits_that_redis_finds() {
+    fn score_conversion_matches_redis() {
         for (score, bits) in [
             (5.9, 5),
             (-1.0, u64::MAX),
@@ -290,18 +291,19 @@ mod tests {
         }
     }
 
+    /// The examples of Redis' documentation.
     #[test]
-    fn places_have_the_scores_hashes_and_distances_of_redis() {
+    fn scores_hashes_and_distances_match_redis() {
         assert_eq!(PALERMO.score(), 3_479_099_956_230_698.0);
         assert_eq!(CATANIA.score(), 3_479_447_370_796_909.0);
-        let [palermo, catania] = [PALERMO, CATANIA].map(|place| Place::of_score(place.score()));
+        let [palermo, catania] = [PALERMO, CATANIA].map(|point| Place::of_score(point.score()));
         assert_eq!((palermo.hash(), catania.hash()), ("sqc8b49rny0".into(), "sqdtr74hyu0".into()));
         assert_eq!(format!("{:.4}", palermo.distance(catania)), "166274.1516");
     }
 
     /// Every point in the area is in one of the ranges, even near the antimeridian and the poles.
     #[test]
-    fn ranges_of_scores_cover_the_area() {
+    fn score_ranges_cover_area() {
         let mut state = 7_u64;
         let mut random = |from: f64, to: f64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
@@ -310,23 +312,23 @@ mod tests {
         let mut inside = 0;
         for _ in 0..20_000 {
             let center = Place { longitude: random(-179.0, 179.0), latitude: random(-70.0, 70.0) };
-            let reach = libm::exp2(random(3.0, 19.0));
+            let extent = libm::exp2(random(3.0, 19.0));
             let area = match random(0.0, 2.0) < 1.0 {
-                true => Area::Circle { radius: reach },
-                false => Area::Box { width: reach, height: random(1.0, 2.0 * reach) },
+                true => Area::Circle { radius: extent },
+                false => Area::Box { width: extent, height: random(1.0, 2.0 * extent) },
             };
-            let degrees = reach / 100_000.0;
-            let place = Place {
+            let degrees = extent / 100_000.0;
+            let point = Place {
                 longitude: (center.longitude + random(-degrees, degrees)).clamp(-180.0, 180.0),
                 latitude: (center.latitude + random(-degrees, degrees)).clamp(-85.0, 85.0),
             };
-            let place = Place::of_score(place.score());
-            if area.distance(center, place).is_some() {
+            let point = Place::of_score(point.score());
+            if area.distance(center, point).is_some() {
                 inside += 1;
-                let score = place.score();
+                let score = point.score();
                 let ranges = area.scores(center);
-                let found = ranges.iter().filter(|range| range.contains(&score)).count();
-                assert_eq!(found, 1, "{center:?} {area:?} {place:?}");
+                let matches = ranges.iter().filter(|range| range.contains(&score)).count();
+                assert_eq!(matches, 1, "{center:?} {area:?} {point:?}");
             }
         }
         assert!(inside > 2000, "{inside}");

@@ -41,15 +41,15 @@ const SEED: u64 = 0xadc8_3b19;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unfit {
     /// The header or the dense length is wrong.
-    Other,
+    WrongType,
     /// The sparse runs do not add up to the number of registers.
-    Damaged,
+    Corrupt,
 }
 
 /// A HyperLogLog sketch.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HyperLogLog {
-    head: [u8; HEAD_BYTES],
+    header: [u8; HEAD_BYTES],
     registers: Registers,
 }
 
@@ -75,30 +75,30 @@ impl Run {
 
 impl Default for HyperLogLog {
     fn default() -> Self {
-        let mut head = [0; HEAD_BYTES];
-        head[..5].copy_from_slice(b"HYLL\x01");
+        let mut header = [0; HEAD_BYTES];
+        header[..5].copy_from_slice(b"HYLL\x01");
         let all = Run { value: 0, count: REGISTERS as u16 };
-        Self { head, registers: Registers::Sparse(vec![all]) }
+        Self { header, registers: Registers::Sparse(vec![all]) }
     }
 }
 
 impl HyperLogLog {
     /// Decodes a sketch from a string value.
     pub fn read(text: &[u8]) -> Result<Self, Unfit> {
-        let (head, rest) = text.split_first_chunk::<HEAD_BYTES>().ok_or(Unfit::Other)?;
-        let registers = match head {
+        let (header, rest) = text.split_first_chunk::<HEAD_BYTES>().ok_or(Unfit::WrongType)?;
+        let registers = match header {
             [b'H', b'Y', b'L', b'L', 0, ..] if rest.len() == DENSE_BYTES => {
                 Registers::Dense(rest.to_vec())
             }
-            [b'H', b'Y', b'L', b'L', 1, ..] => Registers::Sparse(runs(rest).ok_or(Unfit::Damaged)?),
-            _ => return Err(Unfit::Other),
+            [b'H', b'Y', b'L', b'L', 1, ..] => Registers::Sparse(runs(rest).ok_or(Unfit::Corrupt)?),
+            _ => return Err(Unfit::WrongType),
         };
-        Ok(Self { head: *head, registers })
+        Ok(Self { header: *header, registers })
     }
 
     /// Encodes the sketch as a string value.
     pub fn to_bytes(&self) -> Bytes {
-        let mut text = self.head.to_vec();
+        let mut text = self.header.to_vec();
         match &self.registers {
             Registers::Dense(packed) => text.extend_from_slice(packed),
             Registers::Sparse(runs) => {
@@ -137,14 +137,14 @@ impl HyperLogLog {
 
     /// Marks the cached estimate as stale.
     pub fn touch(&mut self) {
-        self.head[HEAD_BYTES - 1] |= 0x80;
+        self.header[HEAD_BYTES - 1] |= 0x80;
     }
 
     /// Converts the sketch to the dense encoding.
     pub fn make_dense(&mut self) {
         if let Registers::Sparse(_) = &self.registers {
             self.registers = Registers::Dense(packed(&self.values()));
-            self.head[4] = 0;
+            self.header[4] = 0;
         }
     }
 
@@ -165,9 +165,9 @@ impl HyperLogLog {
         let raise = |value: &mut u8, other: u8| *value = (*value).max(other);
         match &self.registers {
             Registers::Dense(packed) => {
-                for (four, three) in values.chunks_exact_mut(4).zip(packed.chunks_exact(3)) {
-                    let bits = u32::from_le_bytes([three[0], three[1], three[2], 0]);
-                    for (nth, value) in four.iter_mut().enumerate() {
+                for (registers, bytes) in values.chunks_exact_mut(4).zip(packed.chunks_exact(3)) {
+                    let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
+                    for (nth, value) in registers.iter_mut().enumerate() {
                         raise(value, (bits >> (6 * nth) & 0x3f) as u8);
                     }
                 }
@@ -196,13 +196,13 @@ impl HyperLogLog {
 
     /// Returns the estimated cardinality, from the cache if it is valid.
     pub fn count(&self) -> u64 {
-        let kept = u64::from_le_bytes(*self.head.last_chunk().unwrap_or(&[0xff; 8]));
-        if kept >> 63 == 0 { kept } else { estimate(&self.values()) }
+        let cached = u64::from_le_bytes(*self.header.last_chunk().unwrap_or(&[0xff; 8]));
+        if cached >> 63 == 0 { cached } else { estimate(&self.values()) }
     }
 
     /// Raises a register to at least `value`. Returns whether it changed.
     fn raise(&mut self, at: usize, value: u8) -> bool {
-        let has_risen = match &mut self.registers {
+        let has_changed = match &mut self.registers {
             Registers::Dense(packed) => raised_dense(packed, at, value),
             Registers::Sparse(runs) => match raised(runs, at, value) {
                 Raised::Already => false,
@@ -213,10 +213,10 @@ impl HyperLogLog {
                 }
             },
         };
-        if has_risen {
+        if has_changed {
             self.touch();
         }
-        has_risen
+        has_changed
     }
 }
 
@@ -248,9 +248,9 @@ fn raised(runs: &mut Vec<Run>, register: usize, value: u8) -> Raised {
         Run { count: old.count - before - 1, ..old },
     ];
     let parts = parts.into_iter().filter(|run| run.count > 0);
-    let more = parts.clone().map(Run::bytes).sum::<usize>().saturating_sub(old.bytes());
+    let growth = parts.clone().map(Run::bytes).sum::<usize>().saturating_sub(old.bytes());
     let bytes = HEAD_BYTES + runs.iter().map(|run| run.bytes()).sum::<usize>();
-    if more > 0 && bytes + more > SPARSE_MAX {
+    if growth > 0 && bytes + growth > SPARSE_MAX {
         return Raised::NeedsDense;
     }
     runs.splice(at..=at, parts);
@@ -263,9 +263,9 @@ fn raised(runs: &mut Vec<Run>, register: usize, value: u8) -> Raised {
 fn join(runs: &mut Vec<Run>, mut at: usize) {
     const STEPS: usize = 5;
     for _ in 0..STEPS {
-        let (Some(one), Some(next)) = (runs.get(at), runs.get(at + 1)) else { return };
-        let count = one.count + next.count;
-        if one.value > 0 && one.value == next.value && count <= VALUES_MAX {
+        let (Some(run), Some(next)) = (runs.get(at), runs.get(at + 1)) else { return };
+        let count = run.count + next.count;
+        if run.value > 0 && run.value == next.value && count <= VALUES_MAX {
             runs[at].count = count;
             runs.remove(at + 1);
         } else {
@@ -299,28 +299,28 @@ fn runs(mut text: &[u8]) -> Option<Vec<Run>> {
 
 /// Raises a dense register to at least `value`. Returns whether it changed.
 fn raised_dense(packed: &mut [u8], register: usize, value: u8) -> bool {
-    let (four, shift) = (register / 4 * 3, register % 4 * 6);
-    let three = &mut packed[four..four + 3];
-    let bits = u32::from_le_bytes([three[0], three[1], three[2], 0]);
+    let (offset, shift) = (register / 4 * 3, register % 4 * 6);
+    let bytes = &mut packed[offset..offset + 3];
+    let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
     let is_lower = (bits >> shift & 0x3f) < u32::from(value);
     if is_lower {
         let bits = bits & !(0x3f << shift) | u32::from(value) << shift;
-        three.copy_from_slice(&bits.to_le_bytes()[..3]);
+        bytes.copy_from_slice(&bits.to_le_bytes()[..3]);
     }
     is_lower
 }
 
 fn packed(values: &[u8]) -> Vec<u8> {
-    let three = |four: &[u8]| {
-        let bits = four.iter().rev().fold(0, |bits, value| bits << 6 | u32::from(*value));
+    let three = |registers: &[u8]| {
+        let bits = registers.iter().rev().fold(0, |bits, value| bits << 6 | u32::from(*value));
         bits.to_le_bytes().into_iter().take(3)
     };
     values.chunks_exact(4).flat_map(three).collect()
 }
 
 fn unpacked(dense: &[u8]) -> Vec<u8> {
-    let four = |three: &[u8]| {
-        let bits = u32::from_le_bytes([three[0], three[1], three[2], 0]);
+    let four = |bytes: &[u8]| {
+        let bits = u32::from_le_bytes([bytes[0], bytes[1], bytes[2], 0]);
         [0, 6, 12, 18].map(|shift| (bits >> shift & 0x3f) as u8)
     };
     dense.chunks_exact(3).flat_map(four).collect()
@@ -330,15 +330,15 @@ fn unpacked(dense: &[u8]) -> Vec<u8> {
 pub fn estimate(values: &[u8]) -> u64 {
     const HALF_OVER_LN_2: f64 = 0.721_347_520_444_481_7;
     const M: f64 = REGISTERS as f64;
-    let mut times = [0_u32; 64];
-    times[0] = (REGISTERS - values.len()) as u32;
-    values.iter().for_each(|value| times[usize::from(value & 0x3f)] += 1);
+    let mut histogram = [0_u32; 64];
+    histogram[0] = (REGISTERS - values.len()) as u32;
+    values.iter().for_each(|value| histogram[usize::from(value & 0x3f)] += 1);
     let runs = RUN_BITS as usize;
-    let mut sum = M * tau((M - f64::from(times[runs + 1])) / M);
-    for times in times[1..=runs].iter().rev() {
-        sum = (sum + f64::from(*times)) * 0.5;
+    let mut sum = M * tau((M - f64::from(histogram[runs + 1])) / M);
+    for histogram in histogram[1..=runs].iter().rev() {
+        sum = (sum + f64::from(*histogram)) * 0.5;
     }
-    sum += M * sigma(f64::from(times[0]) / M);
+    sum += M * sigma(f64::from(histogram[0]) / M);
     (HALF_OVER_LN_2 * M * M / sum).round() as u64
 }
 
@@ -347,9 +347,9 @@ fn sigma(mut x: f64) -> f64 {
     if x == 1.0 {
         return f64::INFINITY;
     }
-    let (mut y, mut sum, mut before) = (1.0, x, f64::NAN);
-    while sum != before {
-        before = sum;
+    let (mut y, mut sum, mut previous) = (1.0, x, f64::NAN);
+    while sum != previous {
+        previous = sum;
         x *= x;
         sum += x * y;
         y += y;
@@ -362,9 +362,9 @@ fn tau(mut x: f64) -> f64 {
     if x == 0.0 || x == 1.0 {
         return 0.0;
     }
-    let (mut y, mut sum, mut before) = (1.0, 1.0 - x, f64::NAN);
-    while sum != before {
-        before = sum;
+    let (mut y, mut sum, mut previous) = (1.0, 1.0 - x, f64::NAN);
+    while sum != previous {
+        previous = sum;
         x = x.sqrt();
         y *= 0.5;
         sum -= (1.0 - x) * (1.0 - x) * y;
@@ -398,7 +398,7 @@ mod tests {
 
     /// The standard error is 0.8%, and the sparse and dense encodings agree.
     #[test]
-    fn the_estimate_is_close_in_both_forms() {
+    fn estimate_is_accurate_in_both_encodings() {
         let mut sparse = HyperLogLog::default();
         let mut dense = HyperLogLog::default();
         dense.make_dense();
@@ -410,23 +410,23 @@ mod tests {
                 assert!(error * 25 <= u64::from(number), "{number}: {error}");
                 assert_eq!(sparse.count(), dense.count());
                 assert_eq!(sparse.is_sparse(), number <= 1000);
-                for one in [&sparse, &dense] {
-                    assert_eq!(&HyperLogLog::read(&one.to_bytes()).unwrap(), one);
+                for sketch in [&sparse, &dense] {
+                    assert_eq!(&HyperLogLog::read(&sketch.to_bytes()).unwrap(), sketch);
                 }
             }
         }
     }
 
     #[test]
-    fn strings_that_are_none_are_refused() {
+    fn rejects_invalid_strings() {
         let text = HyperLogLog::default().to_bytes();
         assert_eq!(&text[HEAD_BYTES..], b"\x7f\xff");
         for end in 0..HEAD_BYTES {
-            assert_eq!(HyperLogLog::read(&text[..end]), Err(Unfit::Other));
+            assert_eq!(HyperLogLog::read(&text[..end]), Err(Unfit::WrongType));
         }
         let with = |registers: &[u8]| HyperLogLog::read(&[&text[..HEAD_BYTES], registers].concat());
         for registers in [&b""[..], b"\x7f", b"\x7f\xfe", b"\x7f\xff\0", b"\x7f\xff\x80"] {
-            assert_eq!(with(registers), Err(Unfit::Damaged));
+            assert_eq!(with(registers), Err(Unfit::Corrupt));
         }
         assert_eq!(with(b"\x7f\xfe\x80").unwrap().values().last(), Some(&1));
     }

@@ -31,12 +31,12 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
 pub fn format_i64(number: i64) -> Bytes {
     let mut buffer = [0; DIGITS_MAX];
     let mut at = DIGITS_MAX;
-    let mut left = number.unsigned_abs();
+    let mut remaining = number.unsigned_abs();
     loop {
         at -= 1;
-        buffer[at] = b'0' + (left % 10) as u8;
-        left /= 10;
-        if left == 0 {
+        buffer[at] = b'0' + (remaining % 10) as u8;
+        remaining /= 10;
+        if remaining == 0 {
             break;
         }
     }
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_canonical_form_is_a_number() {
+    fn accepts_only_canonical_form() {
         for text in ["0", "1", "-1", "10", "9223372036854775807", "-9223372036854775808"] {
             assert_eq!(parse_i64(text.as_bytes()), text.parse().ok(), "{text}");
         }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn formats_the_ends_of_the_range() {
+    fn formats_extremes() {
         for number in [0, 7, -7, 10, i64::MAX, i64::MIN] {
             assert_eq!(format_i64(number), number.to_string());
         }

@@ -57,9 +57,9 @@ pub fn client_page(page: u8) -> [u8; 2] {
     [CLIENT_PAGE, page]
 }
 
-/// Returns the key of the delta at position `place`.
-pub fn delta(place: u64) -> [u8; 9] {
-    numbered(DELTA, place)
+/// Returns the key of the delta at position `position`.
+pub fn delta(position: u64) -> [u8; 9] {
+    numbered(DELTA, position)
 }
 
 /// Returns the range of the deltas at position `from` and later.
@@ -85,16 +85,16 @@ pub fn reply(client: ClientId, seq: Seq, slot: Slot) -> Bytes {
 }
 
 /// Returns the key of a data row: slot, slot incarnation, scan hash and key.
-pub fn data(place: ScanPosition, incarnation: u64, key: &[u8]) -> DataKey {
+pub fn data(position: ScanPosition, incarnation: u64, key: &[u8]) -> DataKey {
     let length = PREFIX + key.len();
     if length <= INLINE {
         let mut bytes = [0; INLINE];
-        bytes[..PREFIX].copy_from_slice(&data_prefix(place, incarnation));
+        bytes[..PREFIX].copy_from_slice(&data_prefix(position, incarnation));
         bytes[PREFIX..length].copy_from_slice(key);
         return DataKey::Inline(bytes, length);
     }
     let mut bytes = Vec::with_capacity(length);
-    bytes.extend_from_slice(&data_prefix(place, incarnation));
+    bytes.extend_from_slice(&data_prefix(position, incarnation));
     bytes.extend_from_slice(key);
     DataKey::Heap(bytes)
 }
@@ -107,10 +107,10 @@ pub fn page(page: PageKey, incarnation: u64) -> DataKey {
 /// The length of a data row key's prefix: table, slot, incarnation and hash.
 const PREFIX: usize = 16;
 
-fn data_prefix(place: ScanPosition, incarnation: u64) -> [u8; PREFIX] {
+fn data_prefix(position: ScanPosition, incarnation: u64) -> [u8; PREFIX] {
     let mut prefix = [DATA; PREFIX];
-    prefix[..11].copy_from_slice(&incarnation_prefix(place.slot(), incarnation));
-    prefix[11..].copy_from_slice(&place.hash_bytes());
+    prefix[..11].copy_from_slice(&incarnation_prefix(position.slot(), incarnation));
+    prefix[11..].copy_from_slice(&position.hash_bytes());
     prefix
 }
 
@@ -145,10 +145,10 @@ impl core::ops::Deref for DataKey {
 
 /// Returns the immediate successor of `key` in byte order.
 pub fn behind(key: &[u8]) -> Vec<u8> {
-    let mut behind = Vec::with_capacity(key.len() + 1);
-    behind.extend_from_slice(key);
-    behind.push(0);
-    behind
+    let mut next = Vec::with_capacity(key.len() + 1);
+    next.extend_from_slice(key);
+    next.push(0);
+    next
 }
 
 /// Returns the exclusive end of the data table.
@@ -156,9 +156,9 @@ pub fn data_end() -> Vec<u8> {
     vec![DATA + 1]
 }
 
-/// Returns the lower bound of a slot incarnation's rows at or after `place`.
-pub fn data_at(place: ScanPosition, incarnation: u64) -> Vec<u8> {
-    data_prefix(place, incarnation).to_vec()
+/// Returns the lower bound of a slot incarnation's rows at or after `position`.
+pub fn data_at(position: ScanPosition, incarnation: u64) -> Vec<u8> {
+    data_prefix(position, incarnation).to_vec()
 }
 
 /// Returns the range of all data rows.
@@ -176,13 +176,13 @@ pub fn data_of(slot: Slot, incarnation: u64) -> Bounds {
     (from, to)
 }
 
-/// Returns the range that contains the pages of generation `life`. It may include pages of other
+/// Returns the range that contains the pages of generation `generation`. It may include pages of other
 /// collections.
-pub fn pages_of(slot: Slot, incarnation: u64, life: u64) -> Bounds {
-    let place = |page| ScanPosition::of_page(PageKey { slot, life, page });
-    let mut to = data_prefix(place(u64::MAX), incarnation).to_vec();
+pub fn pages_of(slot: Slot, incarnation: u64, generation: u64) -> Bounds {
+    let position = |page| ScanPosition::of_page(PageKey { slot, life: generation, page });
+    let mut to = data_prefix(position(u64::MAX), incarnation).to_vec();
     to.extend_from_slice(&[0xff; 8]);
-    (data_prefix(place(0), incarnation).to_vec(), to)
+    (data_prefix(position(0), incarnation).to_vec(), to)
 }
 
 /// Returns the range of a slot's data rows in incarnations below `incarnation`.
@@ -191,8 +191,8 @@ pub fn data_before(slot: Slot, incarnation: u64) -> Bounds {
 }
 
 /// Returns the slot of a position in the data table, or `None` at the end of the table.
-pub fn data_slot(place: &[u8]) -> Option<Slot> {
-    let &[high, low] = place.get(1..3)? else { return None };
+pub fn data_slot(position: &[u8]) -> Option<Slot> {
+    let &[high, low] = position.get(1..3)? else { return None };
     Slot::new(u16::from_be_bytes([high, low]))
 }
 
@@ -262,13 +262,13 @@ pub fn read_joint(key: &[u8]) -> Result<(bool, ClientId, Seq), BadBytes> {
 }
 
 /// Returns the key of a cached script, given its SHA-1 in hex.
-pub fn script(sum: &[u8]) -> Bytes {
-    [&[SCRIPT, 1], sum].concat().into()
+pub fn script(sha1: &[u8]) -> Bytes {
+    [&[SCRIPT, 1], sha1].concat().into()
 }
 
 /// Returns the key of a position in the ring of scripts cached by `EVAL`.
-pub fn evaluated(place: u16) -> Bytes {
-    let [high, low] = place.to_be_bytes();
+pub fn evaluated(position: u16) -> Bytes {
+    let [high, low] = position.to_be_bytes();
     Bytes::copy_from_slice(&[SCRIPT, 0, high, low])
 }
 
@@ -378,19 +378,19 @@ pub struct DueKey {
 }
 
 /// Returns the key of a row in the expiry index.
-pub fn due(generation: u64, due: u64, slot: Slot, incarnation: u64, key: &[u8]) -> Bytes {
+pub fn due(generation: u64, expires_at: u64, slot: Slot, incarnation: u64, key: &[u8]) -> Bytes {
     let mut row = Vec::with_capacity(27 + key.len());
-    row.extend_from_slice(&due_prefix(generation, due));
+    row.extend_from_slice(&due_prefix(generation, expires_at));
     row.extend_from_slice(&slot.get().to_be_bytes());
     row.extend_from_slice(&incarnation.to_be_bytes());
     row.extend_from_slice(key);
     row.into()
 }
 
-fn due_prefix(generation: u64, due: u64) -> [u8; 17] {
+fn due_prefix(generation: u64, expires_at: u64) -> [u8; 17] {
     let mut prefix = [DUE; 17];
     prefix[1..9].copy_from_slice(&generation.to_be_bytes());
-    prefix[9..].copy_from_slice(&due.to_be_bytes());
+    prefix[9..].copy_from_slice(&expires_at.to_be_bytes());
     prefix
 }
 
@@ -413,10 +413,10 @@ pub fn due_before_generation(generation: u64) -> Bounds {
 pub fn read_due_key(row: &Bytes) -> Result<DueKey, BadBytes> {
     let mut cursor = Cursor::new(row);
     cursor.take(9)?;
-    let due = cursor.u64()?;
+    let expires_at = cursor.u64()?;
     let slot = read_slot(&mut cursor)?;
     let incarnation = cursor.u64()?;
-    Ok(DueKey { due, slot, incarnation, key: row.slice(cursor.position()..) })
+    Ok(DueKey { due: expires_at, slot, incarnation, key: row.slice(cursor.position()..) })
 }
 
 /// Returns the key of a slot's counters for a database other than 0.
@@ -482,16 +482,16 @@ pub fn data_row(header: Header, value: &[u8]) -> Bytes {
     row.into()
 }
 
-/// Encodes a data row's header, reserving `room` bytes for the value. An expiry of 0 is stored as
+/// Encodes a data row's header, reserving `capacity` bytes for the value. An expiry of 0 is stored as
 /// 1, because 0 means none and both are long past.
-pub(crate) fn row_front(header: Header, room: usize) -> Vec<u8> {
-    let mut row = Vec::with_capacity(LONG_HEADER + room);
+pub(crate) fn row_front(header: Header, capacity: usize) -> Vec<u8> {
+    let mut row = Vec::with_capacity(LONG_HEADER + capacity);
     row.push(if header.home.is_some() { WITH_PAGES } else { FORMAT });
     row.push(header.kind.byte());
     row.extend_from_slice(&header.expires.map_or(0, |at| at.0.max(1)).to_be_bytes());
     row.extend_from_slice(&header.version.to_be_bytes());
-    if let Some(Home { life, edition }) = header.home {
-        row.extend_from_slice(&life.to_be_bytes());
+    if let Some(Home { life: generation, edition }) = header.home {
+        row.extend_from_slice(&generation.to_be_bytes());
         row.extend_from_slice(&edition.to_be_bytes());
     }
     row
@@ -507,11 +507,11 @@ pub fn read_header(row: &[u8]) -> Result<Header, BadBytes> {
     let kind = Kind::of_byte(cursor.u8()?)?;
     let expires = Some(LogTime(cursor.u64()?)).filter(|at| at.0 > 0);
     let version = cursor.u64()?;
-    let home = match format {
+    let location = match format {
         WITH_PAGES => Some(Home { life: cursor.u64()?, edition: cursor.u64()? }),
         _ => None,
     };
-    Ok(Header { kind, expires, version, home })
+    Ok(Header { kind, expires, version, home: location })
 }
 
 /// Returns the value of a data row, or the trunk of a paged collection. The header must have been
@@ -526,12 +526,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_lie_in_the_order_slot_incarnation_place_key() {
+    fn rows_sort_by_slot_incarnation_position_key() {
         let row = |key: &[u8], incarnation| {
-            let place = ScanPosition::of(key);
+            let position = ScanPosition::of(key);
             (
-                (place.slot(), incarnation, place, key.to_vec()),
-                data(place, incarnation, key).to_vec(),
+                (position.slot(), incarnation, position, key.to_vec()),
+                data(position, incarnation, key).to_vec(),
             )
         };
         let mut rows = Vec::new();
@@ -544,17 +544,17 @@ mod tests {
         }
         rows.sort();
         assert!(rows.is_sorted_by_key(|(_, row)| row));
-        for ((slot, incarnation, place, _), row) in &rows {
+        for ((slot, incarnation, position, _), row) in &rows {
             let (from, to) = data_of(*slot, *incarnation);
             assert!(*row >= from && *row < to && to <= data_slot_end(*slot));
             assert!(data_before(*slot, *incarnation).1 == from);
-            assert!(data_at(*place, *incarnation) <= *row && *row < data_end());
+            assert!(data_at(*position, *incarnation) <= *row && *row < data_end());
             assert!(behind(row) > *row);
         }
     }
 
     #[test]
-    fn keys_and_rows_are_read_back() {
+    fn keys_and_rows_round_trip() {
         let slot = Slot::of(b"k");
         let row = Bytes::copy_from_slice(&data(ScanPosition::of(b"k"), 5, b"k"));
         assert_eq!(read_data_key(&row).unwrap(), (slot, 5, Bytes::from_static(b"k")));
@@ -565,9 +565,9 @@ mod tests {
         assert!(row >= from && row < to);
         assert!(row >= due_before_generation(3).1);
         assert!(row < due_between(3, 0, u64::MAX).1);
-        let home = Some(Home { life: 5, edition: 6 });
-        for (expires, home) in [(None, None), (Some(LogTime(7)), None), (None, home)] {
-            let header = Header { kind: Kind::Hash, expires, version: 8, home };
+        let location = Some(Home { life: 5, edition: 6 });
+        for (expires, location) in [(None, None), (Some(LogTime(7)), None), (None, location)] {
+            let header = Header { kind: Kind::Hash, expires, version: 8, home: location };
             let row = data_row(header, b"value");
             assert_eq!(read_header(&row).unwrap(), header);
             assert_eq!(value(&row), "value");

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_stays_as_it_was() {
+    fn view_is_isolated_from_commits() {
         let mut store = MemStore::new();
         let first = LogId::new(Term(1), Index(1));
         store.commit(&mut vec![(bytes("a"), Some(bytes("1").into()))], first).unwrap();

@@ -36,10 +36,10 @@ impl PageKey {
     pub fn read(key: &[u8]) -> Option<Self> {
         let rest = key.strip_prefix(&PAGE_MARK)?;
         let (slot, rest) = rest.split_first_chunk()?;
-        let (life, page) = rest.split_first_chunk()?;
+        let (generation, page) = rest.split_first_chunk()?;
         Some(Self {
             slot: Slot::new(u16::from_be_bytes(*slot))?,
-            life: u64::from_be_bytes(*life),
+            life: u64::from_be_bytes(*generation),
             page: u64::from_be_bytes(page.try_into().ok()?),
         })
     }
@@ -50,11 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_is_in_the_slot_that_its_key_names() {
+    fn page_key_hashes_to_its_slot() {
         // The slot must not depend on the other bytes, even if they look like a hash tag.
-        for life in [0, u64::from_be_bytes(*b"{tag}k{}"), u64::MAX] {
+        for generation in [0, u64::from_be_bytes(*b"{tag}k{}"), u64::MAX] {
             for slot in [Slot::default(), Slot::of(b"key"), Slot::LAST] {
-                let page = PageKey { slot, life, page: life / 3 };
+                let page = PageKey { slot, life: generation, page: generation / 3 };
                 let key = page.to_bytes();
                 assert_eq!(PageKey::read(&key), Some(page));
                 assert_eq!(Slot::of(&key), slot);

@@ -71,9 +71,9 @@ impl ScanPosition {
     }
 
     /// Returns the position of a page.
-    pub(crate) fn of_page(PageKey { slot, life, page }: PageKey) -> Self {
+    pub(crate) fn of_page(PageKey { slot, life: generation, page }: PageKey) -> Self {
         let low = |number: u64, bits: u32| number & ((1 << bits) - 1);
-        let collection = low(life, HASH_BITS - PAGE_BITS) << PAGE_BITS;
+        let collection = low(generation, HASH_BITS - PAGE_BITS) << PAGE_BITS;
         Self { slot, hash: 1 << HASH_BITS | collection | low(page, PAGE_BITS) }
     }
 
@@ -155,17 +155,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pages_stand_behind_the_keys_of_their_slot_and_each_position_has_a_number() {
+    fn pages_sort_after_keys_and_round_trip() {
         let slot = Slot::of(b"key");
-        let page = |life, page| ScanPosition::of(&PageKey { slot, life, page }.to_bytes());
+        let page = |generation, page| {
+            ScanPosition::of(&PageKey { slot, life: generation, page }.to_bytes())
+        };
         let first = page(0, 0);
         let last_key = ScanPosition { slot, hash: (1 << HASH_BITS) - 1 };
         let next = ScanPosition::start_of(Slot::new(slot.get() + 1).unwrap());
-        let places = [ScanPosition::of(b"key"), last_key, first, page(0, 1), page(7, 9), next];
-        assert!(places.is_sorted_by(|one, two| one < two));
-        assert!(places[1..5].is_sorted_by_key(|place| place.hash_bytes()));
-        for place in places {
-            assert_eq!(ScanPosition::numbered(place.number()), place);
+        let positions = [ScanPosition::of(b"key"), last_key, first, page(0, 1), page(7, 9), next];
+        assert!(positions.is_sorted_by(|a, b| a < b));
+        assert!(positions[1..5].is_sorted_by_key(|position| position.hash_bytes()));
+        for position in positions {
+            assert_eq!(ScanPosition::numbered(position.number()), position);
         }
         assert_eq!(page(u64::MAX, u64::MAX).slot(), slot);
     }

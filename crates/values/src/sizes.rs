@@ -22,8 +22,9 @@ pub fn of_key(key: &[u8], row: &Row) -> Result<u64, BadBytes> {
         Row::Held(held) if has_pages => held.bytes(),
         // The trunk stores the size, so no page is read.
         Row::Bytes(_) => {
-            let pages =
-                |home| Ok::<_, BadBytes>(Pages::new(home, Source::Shelf(Arc::new(NoPages))));
+            let pages = |location| {
+                Ok::<_, BadBytes>(Pages::new(location, Source::Shelf(Arc::new(NoPages))))
+            };
             match row.unfolded(pages)? {
                 Some(Row::Held(held)) => held.bytes(),
                 _ => 0,

@@ -42,24 +42,24 @@ impl Value {
         if collection.is_large() {
             return Self::Held(Arc::new(collection.clone()));
         }
-        let mut form = Vec::new();
-        collection.put(&mut form);
-        Self::Form(C::KIND, form.into())
+        let mut encoded = Vec::new();
+        collection.put(&mut encoded);
+        Self::Form(C::KIND, encoded.into())
     }
 
     /// Validates a serialized collection and wraps it. A large one stays decoded.
-    pub fn read(kind: Kind, form: &Bytes) -> Result<Self, BadBytes> {
-        let collection = read(kind, form)?;
+    pub fn read(kind: Kind, encoded: &Bytes) -> Result<Self, BadBytes> {
+        let collection = read(kind, encoded)?;
         Ok(match collection.is_large() {
             true => Self::Held(collection),
-            false => Self::Form(kind, form.clone()),
+            false => Self::Form(kind, encoded.clone()),
         })
     }
 
     /// Returns the collection, or `None` if the value has another type.
     pub fn typed<C: Typed>(&self) -> Option<Result<C, BadBytes>> {
         match self {
-            Self::Form(kind, form) if *kind == C::KIND => Some(C::take(form)),
+            Self::Form(kind, encoded) if *kind == C::KIND => Some(C::take(encoded)),
             Self::Held(collection) => {
                 (&**collection as &dyn Any).downcast_ref::<C>().cloned().map(Ok)
             }
@@ -71,14 +71,14 @@ impl Value {
     /// if the types differ.
     pub fn with_part(&self, part: &Self, before: usize) -> Option<Result<Self, BadBytes>> {
         fn add<C: Typed>(
-            own: &Value,
+            whole: &Value,
             part: &Value,
             before: usize,
         ) -> Option<Result<Value, BadBytes>> {
-            let (own, part) = (own.typed::<C>()?, part.typed::<C>()?);
-            Some(own.and_then(|mut own| {
-                own.add_part(before, &part?);
-                Ok(Value::of(&own))
+            let (whole, part) = (whole.typed::<C>()?, part.typed::<C>()?);
+            Some(whole.and_then(|mut whole| {
+                whole.add_part(before, &part?);
+                Ok(Value::of(&whole))
             }))
         }
         match self.kind() {
@@ -96,9 +96,9 @@ impl Value {
         match self {
             Self::String(bytes) | Self::Form(_, bytes) => bytes.clone(),
             Self::Held(collection) => {
-                let mut form = Vec::new();
-                collection.put(&mut form);
-                form.into()
+                let mut encoded = Vec::new();
+                collection.put(&mut encoded);
+                encoded.into()
             }
         }
     }
@@ -117,11 +117,11 @@ impl Value {
     }
 
     /// Visits the trees of a shallow copy, which shares its nodes with this value.
-    fn each_tree(&self, each: &mut dyn FnMut(&mut dyn Paged)) {
+    fn each_tree(&self, visit: &mut dyn FnMut(&mut dyn Paged)) {
         if let Self::Held(collection) = self {
             let mut copy = collection.copied();
             if let Some(copy) = Arc::get_mut(&mut copy) {
-                copy.each_tree(each);
+                copy.each_tree(visit);
             }
         }
     }
@@ -195,12 +195,12 @@ impl Row {
         let Self::Bytes(row) = self else { return Ok(None) };
         let header = layout::read_header(row)?;
         let collection = match header.home {
-            Some(home) => open(header.kind, &layout::value(row), pages(home)?)?,
+            Some(location) => open(header.kind, &layout::value(row), pages(location)?)?,
             None if header.kind == Kind::String || row.len() < FEW => return Ok(None),
             None => read(header.kind, &layout::value(row))?,
         };
-        let is_held = header.home.is_some() || collection.is_large();
-        Ok(is_held.then(|| Self::Held(Arc::new(Held { header, collection }))))
+        let keep_decoded = header.home.is_some() || collection.is_large();
+        Ok(keep_decoded.then(|| Self::Held(Arc::new(Held { header, collection }))))
     }
 
     /// Detaches the row from the store's lazy page loader. A view needs this, because the store's
@@ -229,8 +229,8 @@ impl Row {
         let Self::Held(held) = self else { return };
         let mut collection = held.collection.copied();
         let mut number = 0;
-        if let Some(own) = Arc::get_mut(&mut collection) {
-            own.each_tree(&mut |tree| {
+        if let Some(unshared) = Arc::get_mut(&mut collection) {
+            unshared.each_tree(&mut |tree| {
                 tree.write(&mut |change| put(numbered(number, change.page), change));
                 number += 1;
             });
@@ -331,55 +331,56 @@ impl Value {
     /// Otherwise all pages are written, under the new generation `edition`. A value that needs no
     /// pages is returned unchanged.
     ///
-    /// With `may_wait`, the writes are deferred to [`Row::write_pages`] unless pages were allocated
+    /// With `may_defer`, the writes are deferred to [`Row::write_pages`] unless pages were allocated
     /// or freed.
     pub fn into_pages(
         self,
         known: Option<Home>,
         edition: u64,
-        may_wait: bool,
+        may_defer: bool,
         put: Put<'_>,
     ) -> WithPages {
-        let without = |value| WithPages { value, home: None, waits: false };
-        let Self::Held(shared) = self else { return without(self) };
+        let unpaged = |value| WithPages { value, home: None, waits: false };
+        let Self::Held(shared) = self else { return unpaged(self) };
         let is_shared = Arc::strong_count(&shared) > 1;
         let mut collection = if is_shared { shared.copied() } else { shared };
         // The collection is unshared by now. If it were not, it would stay unpaged.
-        let Some(own) = Arc::get_mut(&mut collection) else {
-            return without(Self::Held(collection));
+        let Some(unshared) = Arc::get_mut(&mut collection) else {
+            return unpaged(Self::Held(collection));
         };
         let mut known = known;
         if injected(InjectedBug::DeathForRename) {
-            own.each_tree(&mut |tree| known = tree.home().or(known));
+            unshared.each_tree(&mut |tree| known = tree.location().or(known));
         }
-        let (mut trees, mut has_home, mut is_known) = (0, false, known.is_some());
-        let mut waits = may_wait;
-        own.each_tree(&mut |tree| {
+        let (mut trees, mut has_pages, mut is_known) = (0, false, known.is_some());
+        let mut is_deferred = may_defer;
+        unshared.each_tree(&mut |tree| {
             trees += 1;
-            has_home |= tree.home().is_some();
-            is_known &= tree.home() == known;
-            waits &= tree.has_same_pages();
+            has_pages |= tree.location().is_some();
+            is_known &= tree.location() == known;
+            is_deferred &= tree.has_same_pages();
         });
         // A small collection stays in one row, unless its trees already have pages.
-        if trees == 0 || !has_home && own.bytes() <= WHOLE_BYTES {
-            return without(Self::Held(collection));
+        if trees == 0 || !has_pages && unshared.bytes() <= WHOLE_BYTES {
+            return unpaged(Self::Held(collection));
         }
-        waits &= is_known;
-        let goes_on = is_known || injected(InjectedBug::LifeServesTwice);
-        let life = known.filter(|_| goes_on).map_or(edition, |home| home.life);
-        let home = Home { life, edition };
+        is_deferred &= is_known;
+        let keeps_generation = is_known || injected(InjectedBug::LifeServesTwice);
+        let generation =
+            known.filter(|_| keeps_generation).map_or(edition, |location| location.life);
+        let location = Home { life: generation, edition };
         let mut number = 0;
-        own.each_tree(&mut |tree| {
+        unshared.each_tree(&mut |tree| {
             let mut put = |change: PageChange| put(numbered(number, change.page), change);
             match is_known {
-                true if waits => {}
+                true if is_deferred => {}
                 true => tree.write(&mut put),
                 false => tree.write_whole(&mut put),
             }
-            tree.settle(home);
+            tree.set_location(location);
             number += 1;
         });
-        WithPages { value: Self::Held(collection), home: Some(home), waits }
+        WithPages { value: Self::Held(collection), home: Some(location), waits: is_deferred }
     }
 }
 

@@ -31,32 +31,32 @@ fn matches_within(meter: Meter<'_>, pattern: &[u8], text: &[u8]) -> Result<bool,
         if examined <= paid {
             return Ok(());
         }
-        let more = (examined - paid).next_multiple_of(BYTES_PER_CHARGE.min(paid));
-        paid += more;
-        meter.work(more as u64 * STEPS_PER_BYTE)
+        let unpaid = (examined - paid).next_multiple_of(BYTES_PER_CHARGE.min(paid));
+        paid += unpaid;
+        meter.work(unpaid as u64 * STEPS_PER_BYTE)
     };
-    let (mut at, mut seen) = (0, 0);
+    let (mut pattern_at, mut text_at) = (0, 0);
     // The backtracking point: the pattern position after the last star, and the text position
     // tried.
     let mut star: Option<(usize, usize)> = None;
     loop {
-        if pattern.get(at) == Some(&b'*') {
+        if pattern.get(pattern_at) == Some(&b'*') {
             charge(1)?;
-            at += 1;
-            if at == pattern.len() {
+            pattern_at += 1;
+            if pattern_at == pattern.len() {
                 return Ok(true);
             }
-            star = Some((at, seen));
+            star = Some((pattern_at, text_at));
             continue;
         }
-        let Some(&byte) = text.get(seen) else { return Ok(at == pattern.len()) };
-        let (is_match, width) = matches_one(&pattern[at..], byte);
+        let Some(&byte) = text.get(text_at) else { return Ok(pattern_at == pattern.len()) };
+        let (is_match, width) = matches_one(&pattern[pattern_at..], byte);
         charge(width.max(1))?;
         match &mut star {
-            _ if is_match => (at, seen) = (at + width, seen + 1),
+            _ if is_match => (pattern_at, text_at) = (pattern_at + width, text_at + 1),
             Some((after, tried)) => {
                 *tried += 1;
-                (at, seen) = (*after, *tried);
+                (pattern_at, text_at) = (*after, *tried);
             }
             None => return Ok(false),
         }
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_take_no_exponential_time() {
+    fn many_stars_are_not_exponential() {
         let pattern = "a*".repeat(60) + "b";
         check(&pattern, &"a".repeat(2000), false);
     }

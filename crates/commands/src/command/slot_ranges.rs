@@ -21,9 +21,9 @@ pub type SlotRanges = Vec<(Slot, Slot)>;
 const PAGE: usize = 1024;
 
 pub(crate) fn count(state: &dyn Access, slots: &[(Slot, Slot)]) -> Reply {
-    let (served, left) = split(state, slots);
+    let (served, remaining) = split(state, slots);
     let count = state.count_in(&served).min(i64::MAX as u64);
-    answer(Reply::Integer(count.cast_signed()), &left)
+    answer(Reply::Integer(count.cast_signed()), &remaining)
 }
 
 pub(crate) fn keys(
@@ -32,30 +32,30 @@ pub(crate) fn keys(
     pattern: Option<&[u8]>,
     limit: u64,
 ) -> Result<Reply, Reply> {
-    let (served, left) = split(state, slots);
-    let (mut found, mut charged) = (Vec::new(), Ok(()));
+    let (served, remaining) = split(state, slots);
+    let (mut keys, mut charged) = (Vec::new(), Ok(()));
     for (first, last) in ranges(&served) {
         list(state, first, last, &mut |key| {
-            charged = list_key(state.meter(), pattern, &key, &mut found);
-            charged.is_ok() && (found.len() as u64) < limit
+            charged = list_key(state.meter(), pattern, &key, &mut keys);
+            charged.is_ok() && (keys.len() as u64) < limit
         });
         charged.clone()?;
     }
-    Ok(answer(Reply::Array(found), &left))
+    Ok(answer(Reply::Array(keys), &remaining))
 }
 
 pub(crate) fn flush(state: &mut dyn AccessMut, slots: &[(Slot, Slot)]) -> Reply {
-    let (served, left) = split(state, slots);
+    let (served, remaining) = split(state, slots);
     state.clear_in(&served);
-    answer(Reply::Ok, &left)
+    answer(Reply::Ok, &remaining)
 }
 
-/// Calls `each` with the keys of the slots `first..=last`, until it returns `false`.
+/// Calls `visit` with the keys of the slots `first..=last`, until it returns `false`.
 pub(crate) fn list(
     state: &dyn Access,
     first: Slot,
     last: Slot,
-    each: &mut impl FnMut(Bytes) -> bool,
+    visit: &mut impl FnMut(Bytes) -> bool,
 ) {
     let mut from = ScanPosition::start_of(first);
     let mut limit = PAGE;
@@ -74,7 +74,7 @@ pub(crate) fn list(
                 break;
             }
             progress = true;
-            if !each(key) {
+            if !visit(key) {
                 return;
             }
         }
@@ -89,19 +89,19 @@ pub(crate) fn list(
 
 /// Splits `slots` into the slots that this group serves and the remaining ranges.
 pub(crate) fn split(state: &dyn Access, slots: &[(Slot, Slot)]) -> (Vec<Slot>, SlotRanges) {
-    let (mut served, mut left) = (Vec::new(), Vec::new());
+    let (mut served, mut remaining) = (Vec::new(), Vec::new());
     for &(first, last) in slots {
         for slot in (first.get()..=last.get()).filter_map(Slot::new) {
             match state.first_unserved(slot, slot) {
                 None => served.push(slot),
-                Some(_) => push(&mut left, slot),
+                Some(_) => push(&mut remaining, slot),
             }
         }
     }
     // Front ends send sorted, distinct slots, but a log entry may contain anything.
     served.sort_unstable();
     served.dedup();
-    (served, left)
+    (served, remaining)
 }
 
 pub(crate) fn ranges(slots: &[Slot]) -> SlotRanges {
@@ -118,10 +118,10 @@ fn push(ranges: &mut SlotRanges, slot: Slot) {
     }
 }
 
-fn answer(first: Reply, left: &[(Slot, Slot)]) -> Reply {
+fn answer(first: Reply, remaining: &[(Slot, Slot)]) -> Reply {
     let number = |slot: Slot| Reply::Integer(i64::from(slot.get()));
-    let left = left.iter().flat_map(|(first, last)| [number(*first), number(*last)]);
-    Reply::Array(vec![first, Reply::Array(left.collect())])
+    let remaining = remaining.iter().flat_map(|(first, last)| [number(*first), number(*last)]);
+    Reply::Array(vec![first, Reply::Array(remaining.collect())])
 }
 
 /// Adds a key's name to the reply of KEYS, if it matches the pattern.

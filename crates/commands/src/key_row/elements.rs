@@ -22,22 +22,26 @@ impl KeyRow {
     /// # Errors
     /// [`BadBytes`] if the value is corrupt.
     pub fn elements(&self) -> Result<Vec<Vec<Bytes>>, BadBytes> {
-        let form = &self.value;
+        let encoded = &self.value;
         Ok(match self.kind {
-            Kind::String => vec![vec![form.clone()]],
-            Kind::List => List::take(form)?.iter().map(|one| vec![copied(one)]).collect(),
-            Kind::Set => Set::take(form)?.iter().map(|member| vec![member]).collect(),
+            Kind::String => vec![vec![encoded.clone()]],
+            Kind::List => {
+                List::take(encoded)?.iter().map(|element| vec![copied(element)]).collect()
+            }
+            Kind::Set => Set::take(encoded)?.iter().map(|member| vec![member]).collect(),
             Kind::Hash => {
-                let hash = Hash::take(form)?;
+                let hash = Hash::take(encoded)?;
                 hash.0.iter().map(|(field, value)| vec![copied(field), copied(value)]).collect()
             }
             Kind::SortedSet => {
-                let set = SortedSet::take(form)?;
+                let set = SortedSet::take(encoded)?;
                 let members = set.range(0..set.len());
-                members.map(|one| vec![copied(&one.name), format_f64(one.score).into()]).collect()
+                members
+                    .map(|element| vec![copied(&element.name), format_f64(element.score).into()])
+                    .collect()
             }
             Kind::Stream => {
-                let stream = Stream::take(form)?;
+                let stream = Stream::take(encoded)?;
                 let entries = stream.range(Id::ZERO, Id::MAX);
                 entries.map(|entry| once(entry.id.text()).chain(entry.words()).collect()).collect()
             }

@@ -37,24 +37,27 @@ impl KeyRow {
     pub fn of(key: &Bytes, value: &Value, expires: Option<LogTime>) -> Vec<Self> {
         let (mut rows, mut next) = (Vec::new(), Some(0));
         while let Some(before) = next {
-            let (form, left) = part_of(value, before);
+            let (form, next_part) = part_of(value, before);
             let (kind, key) = (value.kind(), key.clone());
             rows.push(Self { key, kind, value: form, before, expires });
-            next = left;
+            next = next_part;
         }
         rows
     }
 
     /// Returns why a key or value exceeds the store's size limits, or `None` if it fits.
     pub fn misfit(key: &[u8], value: &Value) -> Option<String> {
-        let (what, bytes, most) = match value {
+        let (what, bytes, bytes_max) = match value {
             _ if key.len() > KEY_BYTES_MAX => ("key", key.len(), KEY_BYTES_MAX),
             Value::String(bytes) => ("string", bytes.len(), MAX_VALUE_BYTES),
             Value::Form(..) => return None,
-            Value::Held(all) if matches!(all.kind(), Kind::List | Kind::Stream) => return None,
-            Value::Held(all) => (all.kind().name(), all.bytes(), BYTES_MAX),
+            Value::Held(collection) if matches!(collection.kind(), Kind::List | Kind::Stream) => {
+                return None;
+            }
+            Value::Held(collection) => (collection.kind().name(), collection.bytes(), BYTES_MAX),
         };
-        (bytes > most).then(|| format!("a {what} of {bytes} bytes; at most {most} are possible"))
+        (bytes > bytes_max)
+            .then(|| format!("a {what} of {bytes} bytes; at most {bytes_max} are possible"))
     }
 
     /// Returns the type byte and value in the format used on the wire and in files.
@@ -76,12 +79,12 @@ impl KeyRow {
     /// Returns the write that imports the output of [`KeyRow::packed`]. `expires` is in
     /// milliseconds of log time, or 0 for none. Returns `None` for a string or for malformed input.
     pub fn unpacked(key: &Bytes, kind: u8, value: &Bytes, expires: u64) -> Option<Write> {
-        let of_kind = Kind::of_row(kind & !LATER_PART).filter(|kind| *kind != Kind::String)?;
+        let value_kind = Kind::of_row(kind & !LATER_PART).filter(|kind| *kind != Kind::String)?;
         let (before, form) = match kind & LATER_PART {
             0 => (0, value.clone()),
             _ => (u64::from_be_bytes(*value.first_chunk()?), value.slice(8..)),
         };
-        Some(Write::PutForm { key: key.clone(), kind: of_kind, form, expires, before })
+        Some(Write::PutForm { key: key.clone(), kind: value_kind, form, expires, before })
     }
 }
 
@@ -90,6 +93,6 @@ impl KeyRow {
 pub fn part_of(value: &Value, before: u64) -> (Bytes, Option<u64>) {
     let Value::Held(collection) = value else { return (value.to_bytes(), None) };
     let mut form = Vec::new();
-    let left = collection.put_part(before as usize, PART_BYTES, &mut form);
-    (form.into(), left.map(|left| left as u64))
+    let next = collection.put_part(before as usize, PART_BYTES, &mut form);
+    (form.into(), next.map(|next| next as u64))
 }

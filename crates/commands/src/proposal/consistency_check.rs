@@ -39,19 +39,19 @@ pub struct Checked {
 
 impl Check {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let (at, sum) = self.before.unwrap_or_default();
+        let (at, checksum) = self.before.unwrap_or_default();
         out.extend_from_slice(&self.from.to_be_bytes());
         out.extend_from_slice(&at.0.to_be_bytes());
-        out.extend_from_slice(&sum.to_be_bytes());
+        out.extend_from_slice(&checksum.to_be_bytes());
     }
 
     pub(crate) fn decode(cursor: &mut Cursor<'_>) -> Result<Self, BadBytes> {
         let (from, at) = (cursor.u64()?, Index(cursor.u64()?));
-        let sum = u128::from_be_bytes(*cursor.array()?);
+        let checksum = u128::from_be_bytes(*cursor.array()?);
         if !cursor.is_empty() {
             return Err(BadBytes::new("proposal: trailing bytes after consistency check"));
         }
-        Ok(Self { from, before: Some((at, sum)).filter(|(at, _)| at.0 > 0) })
+        Ok(Self { from, before: Some((at, checksum)).filter(|(at, _)| at.0 > 0) })
     }
 }
 
@@ -62,7 +62,7 @@ pub struct Sums(VecDeque<Checked>);
 impl Sums {
     /// Returns the checksum for the check at index `at`, if it is still retained.
     pub fn of(&self, at: Index) -> Option<u128> {
-        self.0.iter().find(|checked| checked.at == at).map(|checked| checked.sum)
+        self.0.iter().find(|result| result.at == at).map(|result| result.sum)
     }
 
     /// Returns the most recent result.
@@ -71,10 +71,10 @@ impl Sums {
     }
 
     /// Records a result, dropping the oldest one if the history is full.
-    pub fn add(&mut self, checked: Checked) {
+    pub fn add(&mut self, result: Checked) {
         if self.0.len() == KEPT {
             self.0.pop_front();
         }
-        self.0.push_back(checked);
+        self.0.push_back(result);
     }
 }

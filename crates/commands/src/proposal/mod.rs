@@ -212,8 +212,8 @@ impl Proposal {
     /// Returns whether an encoded proposal is slow to apply because of its size alone. Script
     /// effects have a lower threshold, since they may contain a hundred thousand writes.
     pub fn is_large(encoded: &[u8]) -> bool {
-        let most = if encoded.get(1) == Some(&SCRIPT_EFFECTS) { LARGE / 8 } else { LARGE };
-        encoded.len() >= most
+        let bytes_max = if encoded.get(1) == Some(&SCRIPT_EFFECTS) { LARGE / 8 } else { LARGE };
+        encoded.len() >= bytes_max
     }
 
     /// Returns the writes of an encoded proposal, or `None` if none of them can be a long write.
@@ -307,8 +307,8 @@ impl Proposal {
     /// # Errors
     /// [`BadBytes`] if `encoded` is too short to contain a timestamp.
     pub fn restamp(encoded: &mut [u8], stamp: LogTime) -> Result<(), BadBytes> {
-        let place = encoded.get_mut(TIMESTAMP).ok_or(BadBytes::new("proposal: truncated"))?;
-        place.copy_from_slice(&stamp.0.to_be_bytes());
+        let field = encoded.get_mut(TIMESTAMP).ok_or(BadBytes::new("proposal: truncated"))?;
+        field.copy_from_slice(&stamp.0.to_be_bytes());
         Ok(())
     }
 }
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn proposals_survive_their_bytes() {
+    fn proposals_round_trip() {
         let write = Proposal::write(LogTime(9), request());
         let first = WriteRequest { seq: Seq(1), low: Seq(0), after: None, ..request() };
         let slots = Proposal { stamp: LogTime(3), body: Body::Slots(Bytes::from_static(b"any")) };
@@ -349,30 +349,30 @@ mod tests {
         for proposal in all.into_iter().chain(checks) {
             let bytes = proposal.to_bytes();
             assert_eq!(Proposal::is_check(&bytes), matches!(proposal.body, Body::Check(_)));
-            let is_for_steward = matches!(proposal.body, Body::Slots(_));
-            assert_eq!(Proposal::is_for_steward(&bytes), is_for_steward);
+            let is_ownership = matches!(proposal.body, Body::Slots(_));
+            assert_eq!(Proposal::is_for_steward(&bytes), is_ownership);
             assert_eq!(Proposal::decode(&bytes).unwrap(), proposal);
         }
     }
 
     #[test]
-    fn a_call_to_the_steward_is_known_by_its_bytes() {
+    fn detects_encoded_ownership_write() {
         let writes = [
             (Write::Steward { call: Bytes::from_static(b"any") }, true),
             (Flush {}.into(), false),
             (Del { keys: vec![Bytes::from_static(b"k")] }.into(), false),
         ];
-        for (write, calls) in writes {
+        for (write, is_ownership) in writes {
             let mut command = Vec::new();
             write.encode(&mut command);
             let request = WriteRequest { command: command.into(), ..request() };
             let bytes = Proposal::write(LogTime(1), request).to_bytes();
-            assert_eq!(Proposal::is_for_steward(&bytes), calls);
+            assert_eq!(Proposal::is_for_steward(&bytes), is_ownership);
         }
     }
 
     #[test]
-    fn what_only_frees_is_known_by_its_bytes_and_its_stamp() {
+    fn detects_encoded_delete_only_write() {
         let bytes = |write: &Write, stamp| {
             let mut command = Vec::new();
             write.encode(&mut command);
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn only_writes_of_version_3_get_a_budget() {
+    fn budget_requires_cluster_version_3() {
         let write = Proposal::write(LogTime(9), request());
         let encoded = write.to_bytes();
         assert_eq!(Proposal::for_log(&encoded, ClusterVersion::SECOND), encoded);
@@ -403,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn restamping_changes_only_the_stamp() {
+    fn restamp_changes_only_timestamp() {
         let mut bytes = Proposal::write(LogTime(9), request()).to_bytes().to_vec();
         Proposal::restamp(&mut bytes, LogTime(77)).unwrap();
         let proposal = Proposal::decode(&bytes.into()).unwrap();
@@ -412,22 +412,22 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_every_wrong_number_is_refused() {
-        let whole = Proposal::write(LogTime(9), request()).to_bytes();
-        for end in 0..whole.len() - request().command.len() {
-            assert!(Proposal::decode(&whole.slice(..end)).is_err(), "cut at {end}");
+    fn rejects_truncated_and_invalid_proposals() {
+        let encoded = Proposal::write(LogTime(9), request()).to_bytes();
+        for end in 0..encoded.len() - request().command.len() {
+            assert!(Proposal::decode(&encoded.slice(..end)).is_err(), "cut at {end}");
         }
         for (at, byte) in [(0, 3), (1, 9)] {
-            let mut bytes = whole.to_vec();
+            let mut bytes = encoded.to_vec();
             bytes[at] = byte;
             assert!(Proposal::decode(&bytes.into()).is_err(), "byte {at}");
         }
-        for wrong in [
+        for invalid in [
             WriteRequest { seq: Seq(0), low: Seq(0), after: None, ..request() },
             WriteRequest { low: Seq(8), ..request() },
             WriteRequest { after: Some(Seq(7)), ..request() },
         ] {
-            assert!(Proposal::decode(&Proposal::write(LogTime(9), wrong).to_bytes()).is_err());
+            assert!(Proposal::decode(&Proposal::write(LogTime(9), invalid).to_bytes()).is_err());
         }
     }
 }

@@ -160,7 +160,7 @@ pub fn speculate(
     writes: &[Bytes],
 ) -> (Option<Entry>, Vec<Result<Vec<Emitted>, SpeculationFailure>>) {
     let mut speculation = Speculation::new(base, interpreter, now);
-    let (mut left, mut failed) = (bytes_max, BTreeMap::new());
+    let (mut bytes_left, mut failed) = (bytes_max, BTreeMap::new());
     let outcomes = writes.iter().map(|write| {
         let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(write) else {
             return Ok(Vec::new());
@@ -169,13 +169,13 @@ pub fn speculate(
         // A write whose predecessor failed would be deferred at apply time, voiding the whole
         // entry.
         let result = match request.after.and_then(|after| failed.get(&(request.client, after))) {
-            Some(why) => Err(*why),
-            None => speculation.speculate(&request, &write, left),
+            Some(failure) => Err(*failure),
+            None => speculation.speculate(&request, &write, bytes_left),
         };
-        let bytes = result.inspect_err(|why| {
-            failed.insert((request.client, request.seq), *why);
+        let bytes = result.inspect_err(|failure| {
+            failed.insert((request.client, request.seq), *failure);
         })?;
-        left = left.saturating_sub(bytes);
+        bytes_left = bytes_left.saturating_sub(bytes);
         Ok(std::mem::take(&mut speculation.messages))
     });
     let outcomes = outcomes.collect();
@@ -314,8 +314,8 @@ impl<'a> Speculation<'a> {
         };
         self.foreign = match decision.map(Decision::records).transpose() {
             Ok(foreign) => foreign.unwrap_or_default(),
-            Err(found) => {
-                self.is_damaged(found);
+            Err(cause) => {
+                self.is_damaged(cause);
                 BTreeMap::new()
             }
         };
@@ -333,16 +333,16 @@ impl<'a> Speculation<'a> {
         let mut commands = std::mem::take(&mut self.commands);
         let mut changes = std::mem::take(&mut self.changes);
         let missing = std::mem::take(self.missing.get_mut());
-        let lacks = !missing.keys.is_empty() || !missing.scripts.is_empty();
+        let has_missing = !missing.keys.is_empty() || !missing.scripts.is_empty();
         let aborted = self.aborted.take().or_else(|| self.usage.refusal());
         if aborted.is_some() {
             // An abort does not depend on the reads, so there is nothing to validate.
             *self.reads.get_mut() = overlay::ReadSet::default();
         }
         // An aborted write, or one with missing keys, has only a reply and no effects.
-        if let Some(instead) = aborted.or_else(|| lacks.then(|| missing.reply())) {
+        if let Some(error_reply) = aborted.or_else(|| has_missing.then(|| missing.reply())) {
             self.messages.clear();
-            (commands, changes, reply) = (Vec::new(), Overlay::default(), instead);
+            (commands, changes, reply) = (Vec::new(), Overlay::default(), error_reply);
         }
         if let Some(decision) = decision {
             // Wrap the effects in a commit step. Later writes in the batch must not see the
@@ -352,8 +352,8 @@ impl<'a> Speculation<'a> {
             commands = vec![decision.with_effects(commands)];
         }
         let reads = std::mem::take(self.reads.get_mut());
-        if let Some(why) = self.failure.take() {
-            return Err(why);
+        if let Some(failure) = self.failure.take() {
+            return Err(failure);
         }
         // Add the write to the batch if it fits. Otherwise retry it alone, or fail it if it already
         // is alone.
@@ -385,10 +385,10 @@ impl<'a> Speculation<'a> {
         if self.runs.is_empty() {
             return None;
         }
-        let overlay::ReadSet { keys, versions, scripts, whole } = self.earlier.reads;
+        let overlay::ReadSet { keys, versions, scripts, covers_keyspace } = self.earlier.reads;
         let scripts = scripts.into_iter().collect();
-        let keys = keys.into_iter().map(|(key, seen)| (key, seen.version)).collect();
-        let directly_after = self.as_of.get().filter(|_| whole);
+        let keys = keys.into_iter().map(|(key, read)| (key, read.version)).collect();
+        let directly_after = self.as_of.get().filter(|_| covers_keyspace);
         Some(ScriptEffects {
             now: self.now,
             directly_after,
@@ -410,7 +410,7 @@ impl<'a> Speculation<'a> {
     /// # Errors
     /// The `OOM` reply if the store is full. The script and its transaction are aborted.
     pub fn require_memory(&mut self) -> Result<(), Reply> {
-        self.check_memory().inspect_err(|refusal| self.cancel(refusal.clone()))?;
+        self.check_memory().inspect_err(|error| self.cancel(error.clone()))?;
         self.ignores_limit = true;
         Ok(())
     }
@@ -438,10 +438,10 @@ impl<'a> Speculation<'a> {
         self.failure.set(Some(SpeculationFailure::Slow));
     }
 
-    /// Aborts the current write and replies with `answer`. In a transaction, this aborts and
+    /// Aborts the current write and replies with `reply`. In a transaction, this aborts and
     /// answers the whole transaction.
-    pub fn cancel(&mut self, answer: Reply) {
-        self.aborted.get_or_insert(answer);
+    pub fn cancel(&mut self, reply: Reply) {
+        self.aborted.get_or_insert(reply);
     }
 
     /// Returns whether the current write must be retried, so that it can stop early.
@@ -461,16 +461,16 @@ impl<'a> Speculation<'a> {
                 missing.push(key.clone());
             }
         });
-        let is_lacking = !missing.is_empty();
+        let has_missing = !missing.is_empty();
         self.missing.get_mut().keys.extend(missing);
-        is_lacking
+        has_missing
     }
 
-    /// Records that the script with the SHA-1 `sum` is not cached here, if another group may have
+    /// Records that the script with the SHA-1 `sha1` is not cached here, if another group may have
     /// it.
-    pub fn lacks_script(&mut self, sum: &Bytes) {
+    pub fn lacks_script(&mut self, sha1: &Bytes) {
         if self.first_unserved(Slot::default(), Slot::LAST).is_some() {
-            self.missing.get_mut().scripts.insert(sum.clone());
+            self.missing.get_mut().scripts.insert(sha1.clone());
         }
     }
 
@@ -513,9 +513,9 @@ impl<'a> Speculation<'a> {
         }
         if !self.ignores_limit
             && write.needs_memory()
-            && let Err(refusal) = self.check_memory()
+            && let Err(error) = self.check_memory()
         {
-            return refusal;
+            return error;
         }
         self.ignores_limit = true;
         self.write(write)
@@ -524,9 +524,9 @@ impl<'a> Speculation<'a> {
     /// Executes a write sent directly by the client, alone or in a transaction.
     fn top_level(&mut self, write: &Write) -> Reply {
         if write.needs_memory()
-            && let Err(refusal) = self.require_memory()
+            && let Err(error) = self.require_memory()
         {
-            return refusal;
+            return error;
         }
         // Each script of a transaction starts without an exemption.
         self.ignores_limit = false;
@@ -557,11 +557,11 @@ impl<'a> Speculation<'a> {
         } else if let Some(ScriptLoad { text }) = write.data() {
             Some(match interpreter.compile(text, self) {
                 Ok(()) => self.write(&KeepScript { text: text.clone(), is_loaded: true }.into()),
-                Err(refusal) => refusal,
+                Err(error) => error,
             })
         } else if let Some(call) = write.data::<Fcall>() {
             let library = match &call.library {
-                Some(given) => Library::read(given).ok(),
+                Some(encoded) => Library::read(encoded).ok(),
                 None => functions::with_function(self, &call.function),
             };
             Some(match library {
@@ -596,7 +596,9 @@ impl<'a> Speculation<'a> {
         let &FunctionLoad { ref code, replaces, home, is_repeated } = load;
         let (name, _) = functions::header(code)?;
         match functions::all(self).get(&name).filter(|_| !replaces) {
-            Some(same) if is_repeated && same.code == *code => return Ok(Reply::Bulk(name)),
+            Some(existing) if is_repeated && existing.code == *code => {
+                return Ok(Reply::Bulk(name));
+            }
             Some(_) => {
                 return Err(error::made(&[b"ERR Library '", &name, b"' already exists"]));
             }
@@ -607,7 +609,7 @@ impl<'a> Speculation<'a> {
         let libraries = vec![library];
         match self.write(&KeepLibraries { home, libraries, flushes: false, replaces }.into()) {
             Reply::Ok => Ok(Reply::Bulk(name)),
-            refusal => Err(refusal),
+            error => Err(error),
         }
     }
 
@@ -618,28 +620,29 @@ impl<'a> Speculation<'a> {
     ) -> Result<Reply, Reply> {
         let &FunctionRestore { ref dump, flushes, replaces, home, is_repeated } = restore;
         let codes = functions::codes(dump)?;
-        let kept = functions::all(self);
-        let is_there = |code: &&Bytes| is_repeated && kept.values().any(|one| one.code == **code);
+        let existing = functions::all(self);
+        let is_loaded =
+            |code: &&Bytes| is_repeated && existing.values().any(|loaded| loaded.code == **code);
         let mut library = |code: &Bytes| {
             let (name, _) = functions::header(code)?;
             Ok(Library { name, code: code.clone(), functions: interpreter.load(code, self)? })
         };
-        let codes = codes.iter().filter(|code| flushes || !is_there(code));
+        let codes = codes.iter().filter(|code| flushes || !is_loaded(code));
         let libraries = codes.map(&mut library).collect::<Result<_, _>>()?;
         Ok(self.write(&KeepLibraries { home, libraries, flushes, replaces }.into()))
     }
 
     /// Adds an evaluated script to the script cache, unless it is already there.
-    pub fn note_script(&mut self, text: &Bytes, sum: &[u8]) {
-        let is_known = || self.look(|state| state.script(sum)).flatten().is_some();
-        if self.changed_script(sum).is_none() && !is_known() {
+    pub fn note_script(&mut self, text: &Bytes, sha1: &[u8]) {
+        let is_known = || self.look(|state| state.script(sha1)).flatten().is_some();
+        if self.changed_script(sha1).is_none() && !is_known() {
             self.write(&KeepScript { text: text.clone(), is_loaded: false }.into());
         }
     }
 
     /// Returns the uncommitted change to a script cache entry, if any.
-    fn changed_script(&self, sum: &[u8]) -> Option<Option<Bytes>> {
-        self.changes.script(sum).or_else(|| self.earlier.script(sum))
+    fn changed_script(&self, sha1: &[u8]) -> Option<Option<Bytes>> {
+        self.changes.script(sha1).or_else(|| self.earlier.script(sha1))
     }
 
     fn exec(&mut self, watched: &[(Bytes, u64)], commands: &[Parsed]) -> Reply {
@@ -671,7 +674,7 @@ impl<'a> Speculation<'a> {
     /// Marks the current write as dependent on the whole state.
     fn depend_on_whole_state(&self) {
         self.look(|_| ());
-        self.reads.borrow_mut().whole = true;
+        self.reads.borrow_mut().covers_keyspace = true;
         if !self.runs.is_empty() {
             self.failure.set(Some(SpeculationFailure::NotAlone));
         }
@@ -685,12 +688,12 @@ impl Speculation<'_> {
     }
 
     /// Reads the applied state with the same database selected.
-    fn look_here<T>(&self, look: impl FnOnce(&dyn Access) -> T) -> Option<T> {
+    fn look_here<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
         self.look(|state| {
             let before = state.choose(self.database.get());
-            let found = look(state);
+            let result = read(state);
             state.choose(before);
-            found
+            result
         })
     }
 }
@@ -734,9 +737,9 @@ impl Access for Speculation<'_> {
             self.changes.keys_from(from).filter(|key| self.is_here(key)).collect();
         if !self.changes.is_cleared {
             // Over-fetch, so that enough keys remain after dropping those deleted in the overlay.
-            let wanted = limit.saturating_add(keys.len());
-            let stored = self.look_here(|state| state.scan(from, wanted)).unwrap_or_default();
-            if let Some(last) = stored.last().filter(|_| stored.len() == wanted) {
+            let fetch_limit = limit.saturating_add(keys.len());
+            let stored = self.look_here(|state| state.scan(from, fetch_limit)).unwrap_or_default();
+            if let Some(last) = stored.last().filter(|_| stored.len() == fetch_limit) {
                 keys.retain(|key| order(key) <= order(last));
             }
             keys.extend(stored);
@@ -748,9 +751,9 @@ impl Access for Speculation<'_> {
         keys
     }
 
-    fn is_damaged(&self, found: BadBytes) {
-        let mut found = Some(found);
-        self.look(|state| found.take().into_iter().for_each(|found| state.is_damaged(found)));
+    fn is_damaged(&self, error: BadBytes) {
+        let mut error = Some(error);
+        self.look(|state| error.take().into_iter().for_each(|error| state.is_damaged(error)));
         self.failure.set(Some(SpeculationFailure::Stale));
     }
 
@@ -758,11 +761,11 @@ impl Access for Speculation<'_> {
         self.depend_on_whole_state();
         let is_cleared = self.changes.is_cleared;
         let was_live = |key: &Bytes| !is_cleared && self.seen(key).is_some();
-        let all =
+        let count =
             if is_cleared { 0 } else { self.look_here(|state| state.len()).unwrap_or_default() };
-        self.changes.keys().filter(|key| self.is_here(key)).fold(all, |all, key| {
+        self.changes.keys().filter(|key| self.is_here(key)).fold(count, |count, key| {
             let is_live = self.current(key).is_some();
-            (all + u64::from(is_live)).saturating_sub(u64::from(was_live(key)))
+            (count + u64::from(is_live)).saturating_sub(u64::from(was_live(key)))
         })
     }
 
@@ -775,17 +778,17 @@ impl Access for Speculation<'_> {
             return key;
         }
         // The key was deleted in the overlay. Take the next one, wrapping around to the first.
-        let place = key.map(|key| ScanPosition::of(&key)).unwrap_or_default();
-        [place, ScanPosition::default()].into_iter().find_map(|from| self.scan(from, 1).pop())
+        let position = key.map(|key| ScanPosition::of(&key)).unwrap_or_default();
+        [position, ScanPosition::default()].into_iter().find_map(|from| self.scan(from, 1).pop())
     }
 
-    fn script(&self, sum: &[u8]) -> Option<Bytes> {
-        if let Some(changed) = self.changed_script(sum) {
+    fn script(&self, sha1: &[u8]) -> Option<Bytes> {
+        if let Some(changed) = self.changed_script(sha1) {
             return changed;
         }
-        let text = self.look(|state| state.script(sum)).flatten();
-        let sum = Bytes::copy_from_slice(sum);
-        self.reads.borrow_mut().scripts.insert(sum, text.is_some());
+        let text = self.look(|state| state.script(sha1)).flatten();
+        let sha1 = Bytes::copy_from_slice(sha1);
+        self.reads.borrow_mut().scripts.insert(sha1, text.is_some());
         text
     }
 
@@ -852,9 +855,9 @@ impl AccessMut for Speculation<'_> {
             return;
         }
         // The function libraries and ACL users survive FLUSHALL.
-        let lasting = LASTING.map(|key| (key, self.get(key)));
+        let system_records = LASTING.map(|key| (key, self.get(key)));
         self.changes.clear();
-        for (key, record) in lasting {
+        for (key, record) in system_records {
             if let Some(record) = record {
                 self.changes.set(key, PendingWrite::Put(record));
             }

@@ -36,17 +36,17 @@ pub(super) struct ReadSet {
     /// The script cache lookups, and whether each script was found.
     pub(super) scripts: BTreeMap<Bytes, bool>,
     /// Whether a read depends on the whole keyspace.
-    pub(super) whole: bool,
+    pub(super) covers_keyspace: bool,
 }
 
 impl ReadSet {
     /// Validates the read set against `state`. A key that was absent need only still be absent.
     pub(super) fn validate(&self, state: &dyn Access, now: LogTime) -> bool {
         let version = |key| live(state, key, now).map(|record| record.version);
-        !self.whole
-            && self.keys.iter().all(|(key, seen)| version(key) == seen.version)
+        !self.covers_keyspace
+            && self.keys.iter().all(|(key, read)| version(key) == read.version)
             && self.versions.iter().all(|(key, version)| state.version(key) == *version)
-            && self.scripts.iter().all(|(sum, known)| state.script(sum).is_some() == *known)
+            && self.scripts.iter().all(|(sha1, cached)| state.script(sha1).is_some() == *cached)
     }
 }
 
@@ -92,7 +92,7 @@ impl Overlay {
     pub(super) fn set(&mut self, key: &[u8], change: PendingWrite) {
         self.count += 1;
         match self.changes.get_mut(key) {
-            Some(before) => *before = change,
+            Some(existing) => *existing = change,
             None => drop(self.changes.insert(Bytes::copy_from_slice(key), change)),
         }
     }
@@ -123,9 +123,9 @@ impl Overlay {
     }
 
     /// Returns a script in this layer: `Some(None)` if flushed, `None` if unchanged.
-    pub(super) fn script(&self, sum: &[u8]) -> Option<Option<Bytes>> {
-        let known = self.scripts.get(sum).cloned();
-        if known.is_some() { Some(known) } else { self.are_scripts_forgotten.then_some(None) }
+    pub(super) fn script(&self, sha1: &[u8]) -> Option<Option<Bytes>> {
+        let cached = self.scripts.get(sha1).cloned();
+        if cached.is_some() { Some(cached) } else { self.are_scripts_forgotten.then_some(None) }
     }
 
     pub(super) fn keep_script(&mut self, text: &Bytes) {
@@ -150,21 +150,21 @@ impl Overlay {
     }
 
     /// Merges a newer layer and its read set into this one.
-    pub(super) fn merge(&mut self, above: Self, reads: ReadSet) {
-        if above.is_cleared {
+    pub(super) fn merge(&mut self, newer: Self, reads: ReadSet) {
+        if newer.is_cleared {
             self.changes.clear();
             self.is_cleared = true;
         }
-        self.changes.extend(above.changes);
-        if above.are_scripts_forgotten {
+        self.changes.extend(newer.changes);
+        if newer.are_scripts_forgotten {
             self.scripts.clear();
             self.are_scripts_forgotten = true;
         }
-        self.scripts.extend(above.scripts);
-        for (sum, known) in reads.scripts {
-            self.reads.scripts.entry(sum).or_insert(known);
+        self.scripts.extend(newer.scripts);
+        for (sha1, cached) in reads.scripts {
+            self.reads.scripts.entry(sha1).or_insert(cached);
         }
-        self.reads.whole |= reads.whole;
+        self.reads.covers_keyspace |= reads.covers_keyspace;
         self.reads.versions.extend(reads.versions);
         self.reads.keys.extend(reads.keys);
     }

@@ -32,23 +32,23 @@ impl Speculation<'_> {
     /// Reads the applied state, first revalidating the read set if the applied index has changed.
     /// On a conflict, marks the execution as stale and returns `None`.
     pub(super) fn look<T>(&self, read: impl FnOnce(&dyn Access) -> T) -> Option<T> {
-        let (mut read, mut found) = (Some(read), None);
-        let is_there = self.base.look(&mut |state, applied| {
-            let known = self.as_of.get();
-            if known.is_some_and(|known| known != applied) {
-                let own = self.reads.borrow();
-                let holds = |reads: &overlay::ReadSet| reads.validate(state, self.now);
-                if !holds(&self.earlier.reads) || !holds(&own) {
+        let (mut read, mut result) = (Some(read), None);
+        let is_available = self.base.look(&mut |state, applied| {
+            let validated_at = self.as_of.get();
+            if validated_at.is_some_and(|validated_at| validated_at != applied) {
+                let current = self.reads.borrow();
+                let is_valid = |reads: &overlay::ReadSet| reads.validate(state, self.now);
+                if !is_valid(&self.earlier.reads) || !is_valid(&current) {
                     return;
                 }
             }
             self.as_of.set(Some(applied));
-            found = read.take().map(|read| read(state));
+            result = read.take().map(|read| read(state));
         });
-        if !is_there || found.is_none() {
+        if !is_available || result.is_none() {
             self.failure.set(Some(SpeculationFailure::Stale));
         }
-        found
+        result
     }
 
     /// Returns the key's record in the applied state, and adds the key to the read set. Reads no
@@ -57,13 +57,16 @@ impl Speculation<'_> {
         if let Some(record) = self.foreign.get(key) {
             return record.clone().filter(|record| record.expires.is_none_or(|at| at > self.now));
         }
-        let known = |reads: &overlay::ReadSet| reads.keys.get(key).cloned();
-        let known = known(&self.reads.borrow()).or_else(|| known(&self.earlier.reads));
-        if let Some(seen) = known.filter(KeyRead::is_cached) {
-            return seen.record;
+        let cached = |reads: &overlay::ReadSet| reads.keys.get(key).cloned();
+        let cached = cached(&self.reads.borrow()).or_else(|| cached(&self.earlier.reads));
+        if let Some(read) = cached.filter(KeyRead::is_cached) {
+            return read.record;
         }
         let slot = Slot::of(key);
-        if slot != self.home && !LASTING.iter().any(|own| **own == key[..]) && !self.serves(slot) {
+        if slot != self.home
+            && !LASTING.iter().any(|system_key| **system_key == key[..])
+            && !self.serves(slot)
+        {
             // The command derived this key from stored data, as SORT does.
             self.missing.borrow_mut().keys.insert(Bytes::copy_from_slice(key));
             return None;
@@ -78,8 +81,8 @@ impl Speculation<'_> {
         self.cached_bytes.set(self.cached_bytes.get().saturating_add(bytes));
         let is_cached = bytes == 0 || self.cached_bytes.get() <= CACHED_BYTES_MAX;
         let version = record.as_ref().map(|record| record.version);
-        let kept = KeyRead { version, record: record.clone().filter(|_| is_cached) };
-        self.reads.borrow_mut().keys.insert(Bytes::copy_from_slice(key), kept);
+        let entry = KeyRead { version, record: record.clone().filter(|_| is_cached) };
+        self.reads.borrow_mut().keys.insert(Bytes::copy_from_slice(key), entry);
         record
     }
 

@@ -21,32 +21,32 @@ const SHORT: usize = 23;
 #[derive(Clone)]
 pub enum Blob {
     /// An inline string: its length and its buffer.
-    Short(u8, [u8; SHORT]),
+    Inline(u8, [u8; SHORT]),
     /// A reference-counted string on the heap.
-    Long(Bytes),
+    Heap(Bytes),
 }
 
 impl Blob {
     /// Returns a copy that does not keep the original buffer alive.
     pub(crate) fn copied(&self) -> Self {
         match self {
-            Self::Short(..) => self.clone(),
-            Self::Long(bytes) => Self::Long(Bytes::copy_from_slice(bytes)),
+            Self::Inline(..) => self.clone(),
+            Self::Heap(bytes) => Self::Heap(Bytes::copy_from_slice(bytes)),
         }
     }
 
-    /// Reads a varint length and that many bytes. `cursor` must be over `form`, of which the result
+    /// Reads a varint length and that many bytes. `cursor` must be over `encoded`, of which the result
     /// may be a slice.
-    pub(crate) fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes> {
+    pub(crate) fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
         let bytes = cursor.blob()?;
         let end = cursor.position();
-        Ok(Self::short(bytes).unwrap_or_else(|| Self::Long(form.slice(end - bytes.len()..end))))
+        Ok(Self::short(bytes).unwrap_or_else(|| Self::Heap(encoded.slice(end - bytes.len()..end))))
     }
 
     fn short(bytes: &[u8]) -> Option<Self> {
-        let mut kept = [0; SHORT];
-        kept.get_mut(..bytes.len())?.copy_from_slice(bytes);
-        Some(Self::Short(bytes.len() as u8, kept))
+        let mut buffer = [0; SHORT];
+        buffer.get_mut(..bytes.len())?.copy_from_slice(bytes);
+        Some(Self::Inline(bytes.len() as u8, buffer))
     }
 }
 
@@ -61,8 +61,8 @@ impl Stored for Blob {
         put_blob(out, self);
     }
 
-    fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes> {
-        Ok(Self::take(cursor, form)?.copied())
+    fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
+        Ok(Self::take(cursor, encoded)?.copied())
     }
 }
 
@@ -71,15 +71,15 @@ impl Deref for Blob {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Short(length, bytes) => &bytes[..usize::from(*length)],
-            Self::Long(bytes) => bytes,
+            Self::Inline(length, bytes) => &bytes[..usize::from(*length)],
+            Self::Heap(bytes) => bytes,
         }
     }
 }
 
 impl From<&Bytes> for Blob {
     fn from(bytes: &Bytes) -> Self {
-        Self::short(bytes).unwrap_or_else(|| Self::Long(bytes.clone()))
+        Self::short(bytes).unwrap_or_else(|| Self::Heap(bytes.clone()))
     }
 }
 
@@ -92,8 +92,8 @@ impl From<Bytes> for Blob {
 impl From<&Blob> for Bytes {
     fn from(blob: &Blob) -> Self {
         match blob {
-            Blob::Short(..) => Self::copy_from_slice(blob),
-            Blob::Long(bytes) => bytes.clone(),
+            Blob::Inline(..) => Self::copy_from_slice(blob),
+            Blob::Heap(bytes) => bytes.clone(),
         }
     }
 }
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_and_long_ones_are_what_they_were_made_of() {
+    fn inline_and_heap_blobs_round_trip() {
         let text: Bytes = (0..100).collect::<Vec<u8>>().into();
         for length in [0, 1, SHORT - 1, SHORT, SHORT + 1, 100] {
             let bytes = text.slice(..length);

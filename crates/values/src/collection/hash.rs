@@ -44,8 +44,8 @@ impl Collection for Hash {
         if self.0.is_in_small_form(limits.hash) { "listpack" } else { "hashtable" }
     }
 
-    fn each_tree(&mut self, each: &mut dyn FnMut(&mut dyn Paged)) {
-        self.0.each_tree(each);
+    fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {
+        self.0.each_tree(visit);
     }
 
     fn put_trunk(&self, out: &mut Vec<u8>) {
@@ -64,9 +64,9 @@ impl Collection for Hash {
 impl Typed for Hash {
     const KIND: Kind = Kind::Hash;
 
-    fn take(form: &Bytes) -> Result<Self, BadBytes> {
-        let mut cursor = Cursor::new(form);
-        let members = Members::take(&mut cursor, form)?;
+    fn take(encoded: &Bytes) -> Result<Self, BadBytes> {
+        let mut cursor = Cursor::new(encoded);
+        let members = Members::take(&mut cursor, encoded)?;
         if !cursor.is_empty() {
             return Err(BadBytes::new("hash: trailing bytes"));
         }

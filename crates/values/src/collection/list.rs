@@ -74,18 +74,18 @@ impl List {
     /// Removes and returns the element at an end.
     pub fn pop(&mut self, end: End) -> Option<Bytes> {
         let last = self.len().checked_sub(1)?;
-        let gone = self.elements.remove(match end {
+        let removed = self.elements.remove(match end {
             End::Left => 0,
             End::Right => last,
         })?;
-        self.bytes -= gone.len();
-        Some((&gone).into())
+        self.bytes -= removed.len();
+        Some((&removed).into())
     }
 
     /// Replaces the element at `at`, which must exist.
     pub fn replace(&mut self, at: usize, element: &Bytes) {
-        let gone = self.change(element, |elements, element| elements.replace(at, element));
-        self.bytes -= gone.map_or(0, |gone| gone.len());
+        let removed = self.change(element, |elements, element| elements.replace(at, element));
+        self.bytes -= removed.map_or(0, |removed| removed.len());
     }
 
     /// Removes the elements in `range`, which must be in bounds.
@@ -95,18 +95,18 @@ impl List {
     }
 
     /// Removes the elements at the given indexes, which must be in bounds, sorted and unique.
-    pub fn remove_all(&mut self, places: &[usize]) {
+    pub fn remove_all(&mut self, indexes: &[usize]) {
         const FEW: usize = 8;
-        if places.len() <= self.len() / FEW {
-            for &at in places.iter().rev() {
-                self.bytes -= self.elements.remove(at).map_or(0, |gone| gone.len());
+        if indexes.len() <= self.len() / FEW {
+            for &at in indexes.iter().rev() {
+                self.bytes -= self.elements.remove(at).map_or(0, |removed| removed.len());
             }
             return;
         }
         // Many removals: rebuilding the tree is cheaper.
-        let mut gone = places.iter().peekable();
-        let stays = |(at, _): &(usize, &Blob)| gone.next_if_eq(&at).is_none();
-        let rest = self.iter().enumerate().filter(stays).map(|(_, element)| element.clone());
+        let mut removed = indexes.iter().peekable();
+        let is_retained = |(at, _): &(usize, &Blob)| removed.next_if_eq(&at).is_none();
+        let rest = self.iter().enumerate().filter(is_retained).map(|(_, element)| element.clone());
         *self = Self::of(rest.collect());
     }
 
@@ -142,8 +142,8 @@ impl Collection for List {
     }
 
     fn weight(&self) -> usize {
-        let each = if self.is_large() { OVERHEAD } else { 2 };
-        self.bytes + each * self.len()
+        let overhead = if self.is_large() { OVERHEAD } else { 2 };
+        self.bytes + overhead * self.len()
     }
 
     fn bytes(&self) -> usize {
@@ -162,8 +162,8 @@ impl Collection for List {
         "quicklist"
     }
 
-    fn each_tree(&mut self, each: &mut dyn FnMut(&mut dyn Paged)) {
-        each(&mut self.elements);
+    fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {
+        visit(&mut self.elements);
     }
 
     /// Encodes the total length of the elements, then the root.
@@ -189,10 +189,10 @@ impl Typed for List {
     const KIND: Kind = Kind::List;
     const BYTES_MAX: usize = usize::MAX;
 
-    fn take(form: &Bytes) -> Result<Self, BadBytes> {
-        let mut cursor = Cursor::new(form);
+    fn take(encoded: &Bytes) -> Result<Self, BadBytes> {
+        let mut cursor = Cursor::new(encoded);
         let count = cursor.varint()?;
-        let elements = (0..count).map(|_| Blob::take(&mut cursor, form));
+        let elements = (0..count).map(|_| Blob::take(&mut cursor, encoded));
         let list = Self::of(elements.collect::<Result<_, _>>()?);
         if !cursor.is_empty() {
             return Err(BadBytes::new("list: trailing bytes"));
@@ -220,23 +220,23 @@ mod tests {
     }
 
     fn form(list: &List) -> Bytes {
-        let mut form = Vec::new();
-        list.put(&mut form);
-        form.into()
+        let mut encoded = Vec::new();
+        list.put(&mut encoded);
+        encoded.into()
     }
 
     /// Checks the elements and byte count against the model, also after an encoding round trip.
     fn check(list: &List, model: &[Bytes]) -> List {
-        let again = List::take(&form(list)).unwrap();
-        for list in [list, &again] {
+        let decoded = List::take(&form(list)).unwrap();
+        for list in [list, &decoded] {
             assert!(list.iter().eq(model));
             assert_eq!(list.bytes, model.iter().map(|element| element.len()).sum::<usize>());
         }
-        again
+        decoded
     }
 
     #[test]
-    fn it_does_what_a_vector_does_small_and_large() {
+    fn matches_vec_model() {
         let (mut list, mut model) = (List::default(), Vec::new());
         let mut state = 5_u64;
         for step in 0..3000_usize {
@@ -254,9 +254,9 @@ mod tests {
                     model[at] = element;
                 }
                 (12..14, _) => {
-                    let places: Vec<usize> = (at..model.len().min(at + 9)).step_by(3).collect();
-                    list.remove_all(&places);
-                    places.iter().rev().for_each(|&at| drop(model.remove(at)));
+                    let indexes: Vec<usize> = (at..model.len().min(at + 9)).step_by(3).collect();
+                    list.remove_all(&indexes);
+                    indexes.iter().rev().for_each(|&at| drop(model.remove(at)));
                 }
                 (14, _) => {
                     let range = at..model.len().min(at + 3);
@@ -275,27 +275,27 @@ mod tests {
     }
 
     #[test]
-    fn elements_of_a_large_list_hold_on_to_no_other_buffer() {
+    fn large_list_does_not_retain_buffers() {
         let buffer = bytes("x".repeat(1000));
         let mut list = List::default();
         for at in 0..FEW + 2 {
             list.push(End::Left, &buffer.slice(at..at + 1));
         }
         assert!(list.is_large());
-        let inside = |element: &Blob| buffer.as_ptr_range().contains(&element.as_ptr());
-        assert!(!list.iter().any(inside));
+        let is_in_buffer = |element: &Blob| buffer.as_ptr_range().contains(&element.as_ptr());
+        assert!(!list.iter().any(is_in_buffer));
     }
 
     #[test]
-    fn any_bytes_are_read_without_a_panic() {
+    fn corrupt_input_does_not_panic() {
         let mut list = List::default();
         (0..200).for_each(|number| list.push(End::Right, &bytes(number)));
-        let form = form(&list);
-        for at in 0..form.len() {
-            assert!(List::take(&form.slice(..at)).is_err());
-            let mut other = form.to_vec();
-            other[at] ^= 0x55;
-            drop(List::take(&other.into()));
+        let encoded = form(&list);
+        for at in 0..encoded.len() {
+            assert!(List::take(&encoded.slice(..at)).is_err());
+            let mut corrupt = encoded.to_vec();
+            corrupt[at] ^= 0x55;
+            drop(List::take(&corrupt.into()));
         }
     }
 }

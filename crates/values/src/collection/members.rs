@@ -86,23 +86,23 @@ impl Companion for Blob {
         put_blob(out, self);
     }
 
-    fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes> {
-        Self::take(cursor, form)
+    fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
+        Self::take(cursor, encoded)
     }
 }
 
-/// Reads a varint length and that many bytes, as a slice of `form`. `cursor` must be over `form`.
-pub(crate) fn take_blob(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Bytes, BadBytes> {
+/// Reads a varint length and that many bytes, as a slice of `encoded`. `cursor` must be over `encoded`.
+pub(crate) fn take_blob(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Bytes, BadBytes> {
     let length = cursor.blob()?.len();
     let end = cursor.position();
-    Ok(form.slice(end - length..end))
+    Ok(encoded.slice(end - length..end))
 }
 
 /// A map from unique names to values.
 #[derive(Clone, Debug)]
 pub enum Members<V> {
-    Few(Vec<(Blob, V)>),
-    Many(Many<V>),
+    Small(Vec<(Blob, V)>),
+    Large(Many<V>),
 }
 
 /// The large form of [`Members`].
@@ -115,18 +115,18 @@ pub struct Many<V> {
 
 #[derive(Clone, Debug)]
 struct Element<V> {
-    place: u64,
+    hash: u64,
     name: Blob,
     value: V,
 }
 
-fn place(name: &[u8]) -> u64 {
+fn name_hash(name: &[u8]) -> u64 {
     hash64(0, name) >> (64 - PLACE_BITS)
 }
 
 impl<V> Default for Members<V> {
     fn default() -> Self {
-        Self::Few(Vec::new())
+        Self::Small(Vec::new())
     }
 }
 
@@ -135,71 +135,75 @@ impl<V: Companion> Members<V> {
     pub(crate) fn of(pairs: Vec<(Blob, V)>) -> Self {
         let is_short = |(name, value): &(Blob, V)| name.len() <= SHORT && value.len() <= SHORT;
         if pairs.len() <= FEW && pairs.iter().all(is_short) {
-            Self::Few(pairs)
+            Self::Small(pairs)
         } else {
-            Self::Many(Many::copied(&pairs))
+            Self::Large(Many::copied(&pairs))
         }
     }
 
     pub fn len(&self) -> usize {
         match self {
-            Self::Few(few) => few.len(),
-            Self::Many(many) => many.tree.len(),
+            Self::Small(entries) => entries.len(),
+            Self::Large(tree_map) => tree_map.tree.len(),
         }
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&V> {
         match self {
-            Self::Few(few) => few.iter().find(|(own, _)| **own == *name).map(|(_, value)| value),
-            Self::Many(many) => many.get(name),
+            Self::Small(entries) => {
+                entries.iter().find(|(existing, _)| **existing == *name).map(|(_, value)| value)
+            }
+            Self::Large(tree_map) => tree_map.get(name),
         }
     }
 
     /// Inserts a value, and returns the previous one.
     pub fn insert(&mut self, name: &Bytes, value: impl Into<V>) -> Option<V> {
         let (name, value) = (Blob::from(name), value.into());
-        if let Self::Few(few) = self {
+        if let Self::Small(entries) = self {
             if name.len() <= SHORT && value.len() <= SHORT {
-                if let Some((_, own)) = few.iter_mut().find(|(own, _)| *own == name) {
-                    return Some(std::mem::replace(own, value));
+                if let Some((_, existing)) =
+                    entries.iter_mut().find(|(existing, _)| *existing == name)
+                {
+                    return Some(std::mem::replace(existing, value));
                 }
-                if few.len() < FEW {
-                    few.push((name, value));
+                if entries.len() < FEW {
+                    entries.push((name, value));
                     return None;
                 }
             }
-            *self = Self::Many(Many::copied(few));
+            *self = Self::Large(Many::copied(entries));
         }
         match self {
-            Self::Many(many) => many.insert(name.copied(), value.copied()),
-            Self::Few(_) => None,
+            Self::Large(tree_map) => tree_map.insert(name.copied(), value.copied()),
+            Self::Small(_) => None,
         }
     }
 
     /// Removes a name, and returns its value.
     pub fn remove(&mut self, name: &[u8]) -> Option<V> {
         match self {
-            Self::Few(few) => {
-                let at = few.iter().position(|(own, _)| **own == *name)?;
-                Some(few.remove(at).1)
+            Self::Small(entries) => {
+                let at = entries.iter().position(|(existing, _)| **existing == *name)?;
+                Some(entries.remove(at).1)
             }
-            Self::Many(many) => many.remove(name),
+            Self::Large(tree_map) => tree_map.remove(name),
         }
     }
 
     /// Returns the entry at index `at` in iteration order.
     pub fn at(&self, at: usize) -> Option<(&Blob, &V)> {
         match self {
-            Self::Few(few) => few.get(at).map(|(name, value)| (name, value)),
-            Self::Many(many) => many.tree.get(at).map(Element::pair),
+            Self::Small(entries) => entries.get(at).map(|(name, value)| (name, value)),
+            Self::Large(tree_map) => tree_map.tree.get(at).map(Element::pair),
         }
     }
 
     /// Iterates over all entries: in insertion order if the map is small, otherwise in hash order.
     pub fn iter(&self) -> Box<dyn Iterator<Item = (&Blob, &V)> + '_> {
         match self {
-            Self::Few(few) => Box::new(few.iter().map(|(name, value)| (name, value))),
-            Self::Many(many) => Box::new(many.tree.iter().map(Element::pair)),
+            Self::Small(entries) => Box::new(entries.iter().map(|(name, value)| (name, value))),
+            Self::Large(tree_map) => Box::new(tree_map.tree.iter().map(Element::pair)),
         }
     }
 
@@ -207,37 +211,39 @@ impl<V: Companion> Members<V> {
     /// ends with cursor 0.
     pub fn walk(&self, cursor: u64, count: usize) -> (Vec<(&Blob, &V)>, u64) {
         match self {
-            Self::Few(_) => (self.iter().collect(), 0),
-            Self::Many(many) => many.walk(cursor, count),
+            Self::Small(_) => (self.iter().collect(), 0),
+            Self::Large(tree_map) => tree_map.walk(cursor, count),
         }
     }
 
     /// Returns whether the map is a tree.
     pub(crate) fn is_large(&self) -> bool {
-        matches!(self, Self::Many(_))
+        matches!(self, Self::Large(_))
     }
 
     /// Returns whether Redis would use its compact encoding under these limits.
     pub(crate) fn is_in_small_form(&self, limits: (u64, u64)) -> bool {
-        let own = self.is_large().then_some((FEW, SHORT));
+        let small_limits = self.is_large().then_some((FEW, SHORT));
         let length = |(name, value): (&Blob, &V)| name.len().max(value.len());
         let longest = || self.iter().map(length).max().unwrap_or_default();
-        is_in_small_form(limits, own, self.len(), longest)
+        is_in_small_form(limits, small_limits, self.len(), longest)
     }
 
     /// Returns the approximate memory usage.
     pub(crate) fn weight(&self) -> usize {
         match self {
-            Self::Few(few) => few.iter().map(|(name, value)| name.len() + value.len() + 2).sum(),
-            Self::Many(many) => many.weight(),
+            Self::Small(entries) => {
+                entries.iter().map(|(name, value)| name.len() + value.len() + 2).sum()
+            }
+            Self::Large(tree_map) => tree_map.weight(),
         }
     }
 
     /// Returns the approximate number of bytes that [`Members::put`] appends.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Few(_) => self.weight(),
-            Self::Many(many) => many.bytes(),
+            Self::Small(_) => self.weight(),
+            Self::Large(tree_map) => tree_map.bytes(),
         }
     }
 
@@ -251,7 +257,7 @@ impl<V: Companion> Members<V> {
         }
     }
 
-    pub(crate) fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes> {
+    pub(crate) fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
         let is_large = match cursor.u8()? {
             0 => false,
             1 => true,
@@ -260,24 +266,24 @@ impl<V: Companion> Members<V> {
         let count = cursor.varint()?;
         let mut pairs = Vec::new();
         for _ in 0..count {
-            pairs.push((Blob::take(cursor, form)?, V::take(cursor, form)?));
+            pairs.push((Blob::take(cursor, encoded)?, V::take(cursor, encoded)?));
         }
-        Ok(if is_large { Self::Many(Many::copied(&pairs)) } else { Self::Few(pairs) })
+        Ok(if is_large { Self::Large(Many::copied(&pairs)) } else { Self::Small(pairs) })
     }
 }
 
 impl<V: Companion> Members<V> {
     /// See [`Collection::each_tree`](super::Collection::each_tree).
-    pub(crate) fn each_tree(&mut self, each: &mut dyn FnMut(&mut dyn Paged)) {
-        if let Self::Many(many) = self {
-            many.each_tree(each);
+    pub(crate) fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {
+        if let Self::Large(tree_map) = self {
+            tree_map.each_tree(visit);
         }
     }
 
     /// See [`Collection::put_trunk`](super::Collection::put_trunk).
     pub(crate) fn put_trunk(&self, out: &mut Vec<u8>) {
-        if let Self::Many(many) = self {
-            many.put_trunk(out);
+        if let Self::Large(tree_map) = self {
+            tree_map.put_trunk(out);
         }
     }
 
@@ -288,15 +294,15 @@ impl<V: Companion> Members<V> {
         bytes_max: usize,
         out: &mut Vec<u8>,
     ) -> Option<usize> {
-        let Self::Many(many) = self else {
+        let Self::Large(tree_map) = self else {
             self.put(out);
             return None;
         };
         let len = self.len();
-        let rest = many.tree.range(from.min(len)..len);
+        let rest = tree_map.tree.range(from.min(len)..len);
         let end = (from + fitting(rest.map(Part::bytes), bytes_max)).min(len);
-        let part = many.tree.range(from.min(end)..end).cloned().collect();
-        Self::Many(Many { tree: part, bytes: 0 }).put(out);
+        let part = tree_map.tree.range(from.min(end)..end).cloned().collect();
+        Self::Large(Many { tree: part, bytes: 0 }).put(out);
         (end < len).then_some(end)
     }
 
@@ -308,7 +314,7 @@ impl<V: Companion> Members<V> {
     }
 
     pub(crate) fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
-        Many::open(trunk, pages).map(Self::Many)
+        Many::open(trunk, pages).map(Self::Large)
     }
 }
 
@@ -318,7 +324,7 @@ impl<V: Companion> Part for Element<V> {
     }
 
     fn rank(&self) -> u64 {
-        self.place
+        self.hash
     }
 }
 
@@ -328,10 +334,10 @@ impl<V: Companion> Stored for Element<V> {
         self.value.put(out);
     }
 
-    fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes> {
-        let name = Blob::take(cursor, form)?.copied();
-        let value = V::take(cursor, form)?.copied();
-        Ok(Self { place: place(&name), name, value })
+    fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
+        let name = Blob::take(cursor, encoded)?.copied();
+        let value = V::take(cursor, encoded)?.copied();
+        Ok(Self { hash: name_hash(&name), name, value })
     }
 }
 
@@ -348,15 +354,15 @@ impl<V: Companion> Many<V> {
 
     /// Builds a tree from pairs that own their buffers.
     pub(super) fn of(pairs: Vec<(Blob, V)>) -> Self {
-        let element = |(name, value): (Blob, V)| Element { place: place(&name), name, value };
+        let element = |(name, value): (Blob, V)| Element { hash: name_hash(&name), name, value };
         let mut elements: Vec<_> = pairs.into_iter().map(element).collect();
-        elements.sort_by(|one, two| (one.place, &one.name).cmp(&(two.place, &two.name)));
-        let bytes = elements.iter().map(|one| one.name.len() + one.value.len()).sum();
+        elements.sort_by(|item, other| (item.hash, &item.name).cmp(&(other.hash, &other.name)));
+        let bytes = elements.iter().map(|item| item.name.len() + item.value.len()).sum();
         Self { tree: elements.into_iter().collect(), bytes }
     }
 
-    pub(super) fn each_tree(&mut self, each: &mut dyn FnMut(&mut dyn Paged)) {
-        each(&mut self.tree);
+    pub(super) fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {
+        visit(&mut self.tree);
     }
 
     /// Encodes the total length of the names and values, then the root.
@@ -372,9 +378,9 @@ impl<V: Companion> Many<V> {
 
     /// Returns the index of `name`, or its insertion point as an error.
     fn find(&self, name: &[u8]) -> Result<usize, usize> {
-        let place = place(name);
-        let is_before = |element: &Element<V>| (element.place, &element.name[..]) < (place, name);
-        let at = self.tree.partition_point_at(place, is_before);
+        let hash = name_hash(name);
+        let is_before = |element: &Element<V>| (element.hash, &element.name[..]) < (hash, name);
+        let at = self.tree.partition_point_at(hash, is_before);
         match self.tree.get(at) {
             Some(element) if *element.name == *name => Ok(at),
             _ => Err(at),
@@ -390,12 +396,12 @@ impl<V: Companion> Many<V> {
     pub(super) fn insert(&mut self, name: Blob, value: V) -> Option<V> {
         self.bytes += value.len();
         let found = self.find(&name);
-        let element = Element { place: place(&name), name, value };
+        let element = Element { hash: name_hash(&name), name, value };
         match found {
             Ok(at) => {
-                let before = self.tree.replace(at, element)?.value;
-                self.bytes -= before.len();
-                Some(before)
+                let previous = self.tree.replace(at, element)?.value;
+                self.bytes -= previous.len();
+                Some(previous)
             }
             Err(at) => {
                 self.bytes += element.name.len();
@@ -413,18 +419,18 @@ impl<V: Companion> Many<V> {
 
     /// See [`Members::walk`].
     pub(super) fn walk(&self, cursor: u64, count: usize) -> (Vec<(&Blob, &V)>, u64) {
-        let start = self.tree.partition_point_at(cursor, |element| element.place < cursor);
-        let mut found = Vec::new();
+        let start = self.tree.partition_point_at(cursor, |element| element.hash < cursor);
+        let mut entries = Vec::new();
         let mut last = None;
         for element in self.tree.range(start..self.tree.len()) {
             // Never split entries with the same hash, which the cursor cannot tell apart.
-            if found.len() >= count && last != Some(element.place) {
-                return (found, element.place);
+            if entries.len() >= count && last != Some(element.hash) {
+                return (entries, element.hash);
             }
-            last = Some(element.place);
-            found.push(element.pair());
+            last = Some(element.hash);
+            entries.push(element.pair());
         }
-        (found, 0)
+        (entries, 0)
     }
 
     /// Returns the approximate number of bytes that [`Members::put`] appends.
@@ -449,18 +455,18 @@ mod tests {
     }
 
     fn read_back(members: &Members<Blob>) -> Members<Blob> {
-        let mut form = Vec::new();
-        members.put(&mut form);
-        let form = Bytes::from(form);
-        let mut cursor = Cursor::new(&form);
-        let again = Members::take(&mut cursor, &form).unwrap();
+        let mut encoded = Vec::new();
+        members.put(&mut encoded);
+        let encoded = Bytes::from(encoded);
+        let mut cursor = Cursor::new(&encoded);
+        let decoded = Members::take(&mut cursor, &encoded).unwrap();
         assert!(cursor.is_empty());
-        assert_eq!(again.weight(), members.weight());
-        again
+        assert_eq!(decoded.weight(), members.weight());
+        decoded
     }
 
     #[test]
-    fn they_do_what_a_map_does_through_both_forms() {
+    fn matches_map_model() {
         let (mut members, mut model) = (Members::default(), BTreeMap::new());
         let mut state = 3_u64;
         for step in 0..4000_u32 {
@@ -488,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn few_keep_their_order_and_a_long_one_makes_them_many() {
+    fn small_map_keeps_order_until_converted() {
         let mut members = Members::default();
         for name in ["z", "a", "m"] {
             members.insert(&bytes(name), bytes(1));
@@ -501,20 +507,20 @@ mod tests {
         members.insert(&bytes("b"), bytes("x".repeat(SHORT + 1)));
         assert!(members.is_large());
         members.remove(b"b");
-        assert!(members.is_large(), "once many, they stay in their tree");
+        assert!(members.is_large(), "a tree never converts back to the small form");
     }
 
     #[test]
-    fn a_walk_meets_all_that_stay_whatever_comes_and_goes() {
+    fn scan_returns_all_stable_members() {
         let mut members = Members::default();
         for number in 0..1000 {
             members.insert(&bytes(number), ());
         }
-        let (mut cursor, mut met, mut steps) = (0, Vec::new(), 0);
+        let (mut cursor, mut visited, mut steps) = (0, Vec::new(), 0);
         loop {
-            let (found, next) = members.walk(cursor, 10);
-            assert!(found.len() >= 10 || next == 0);
-            met.extend(found.into_iter().map(|(name, ())| name.clone()));
+            let (entries, next) = members.walk(cursor, 10);
+            assert!(entries.len() >= 10 || next == 0);
+            visited.extend(entries.into_iter().map(|(name, ())| name.clone()));
             cursor = next;
             steps += 1;
             members.remove(bytes(1000 - steps).as_ref());
@@ -523,24 +529,24 @@ mod tests {
                 break;
             }
         }
-        assert!((0..1000 - steps).all(|number| met.contains(&Blob::from(bytes(number)))));
+        assert!((0..1000 - steps).all(|number| visited.contains(&Blob::from(bytes(number)))));
     }
 
     #[test]
-    fn any_bytes_are_read_without_a_panic() {
+    fn corrupt_input_does_not_panic() {
         let mut members = Members::<Blob>::default();
         for number in 0..200 {
             members.insert(&bytes(number), bytes(number));
         }
-        let mut form = Vec::new();
-        members.put(&mut form);
-        for at in 0..form.len() {
-            let cut = Bytes::copy_from_slice(&form[..at]);
-            assert!(Members::<Blob>::take(&mut Cursor::new(&cut), &cut).is_err());
-            let mut other = form.clone();
-            other[at] ^= 0x55;
-            let other = Bytes::from(other);
-            drop(Members::<Blob>::take(&mut Cursor::new(&other), &other));
+        let mut encoded = Vec::new();
+        members.put(&mut encoded);
+        for at in 0..encoded.len() {
+            let truncated = Bytes::copy_from_slice(&encoded[..at]);
+            assert!(Members::<Blob>::take(&mut Cursor::new(&truncated), &truncated).is_err());
+            let mut corrupt = encoded.clone();
+            corrupt[at] ^= 0x55;
+            let corrupt = Bytes::from(corrupt);
+            drop(Members::<Blob>::take(&mut Cursor::new(&corrupt), &corrupt));
         }
     }
 }

@@ -65,11 +65,11 @@ impl Default for FormLimits {
 /// Returns whether Redis would use its compact encoding for a collection with `entries` entries,
 /// the longest of `longest` bytes.
 ///
-/// `own` gives our small-form limits if the collection is large. If it is within them, it must have
+/// `small_limits` gives our small-form limits if the collection is large. If it is within them, it must have
 /// shrunk, and Redis never converts back to a compact encoding.
 fn is_in_small_form(
     limits: (u64, u64),
-    own: Option<(usize, usize)>,
+    small_limits: Option<(usize, usize)>,
     entries: usize,
     longest: impl FnOnce() -> usize,
 ) -> bool {
@@ -77,7 +77,8 @@ fn is_in_small_form(
         return false;
     }
     let longest = longest();
-    let has_shrunk = own.is_some_and(|own| entries <= own.0 && longest <= own.1);
+    let has_shrunk = small_limits
+        .is_some_and(|small_limits| entries <= small_limits.0 && longest <= small_limits.1);
     !has_shrunk && longest as u64 <= limits.1
 }
 
@@ -149,13 +150,13 @@ pub trait Typed: Collection + Clone + Default {
 }
 
 /// Decodes a collection of the given type.
-pub fn read(kind: Kind, form: &Bytes) -> Result<Arc<dyn Collection>, BadBytes> {
+pub fn read(kind: Kind, encoded: &Bytes) -> Result<Arc<dyn Collection>, BadBytes> {
     Ok(match kind {
-        Kind::Hash => Arc::new(hash::Hash::take(form)?),
-        Kind::List => Arc::new(list::List::take(form)?),
-        Kind::Set => Arc::new(set::Set::take(form)?),
-        Kind::SortedSet => Arc::new(sorted_set::SortedSet::take(form)?),
-        Kind::Stream => Arc::new(stream::Stream::take(form)?),
+        Kind::Hash => Arc::new(hash::Hash::take(encoded)?),
+        Kind::List => Arc::new(list::List::take(encoded)?),
+        Kind::Set => Arc::new(set::Set::take(encoded)?),
+        Kind::SortedSet => Arc::new(sorted_set::SortedSet::take(encoded)?),
+        Kind::Stream => Arc::new(stream::Stream::take(encoded)?),
         _ => return Err(BadBytes::new(format!("{} is not a collection type", kind.name()))),
     })
 }
@@ -166,13 +167,13 @@ pub(crate) fn open(
     trunk: &[u8],
     mut pages: Pages,
 ) -> Result<Arc<dyn Collection>, BadBytes> {
-    let (cursor, all) = (&mut Cursor::new(trunk), &mut pages);
+    let (cursor, source) = (&mut Cursor::new(trunk), &mut pages);
     let collection: Arc<dyn Collection> = match kind {
-        Kind::Hash => Arc::new(hash::Hash::open(cursor, all)?),
-        Kind::List => Arc::new(list::List::open(cursor, all)?),
-        Kind::Set => Arc::new(set::Set::open(cursor, all)?),
-        Kind::SortedSet => Arc::new(sorted_set::SortedSet::open(cursor, all)?),
-        Kind::Stream => Arc::new(stream::Stream::open(cursor, all)?),
+        Kind::Hash => Arc::new(hash::Hash::open(cursor, source)?),
+        Kind::List => Arc::new(list::List::open(cursor, source)?),
+        Kind::Set => Arc::new(set::Set::open(cursor, source)?),
+        Kind::SortedSet => Arc::new(sorted_set::SortedSet::open(cursor, source)?),
+        Kind::Stream => Arc::new(stream::Stream::open(cursor, source)?),
         _ => return Err(BadBytes::new(format!("a {} has no pages", kind.name()))),
     };
     if !cursor.is_empty() {
@@ -184,10 +185,10 @@ pub(crate) fn open(
 
 /// Returns how many leading elements with the given sizes fit into `bytes_max`, but at least one.
 fn fitting(bytes: impl Iterator<Item = usize>, bytes_max: usize) -> usize {
-    let mut sum = 0;
+    let mut total = 0;
     let fits = |bytes: &usize| {
-        sum += bytes;
-        sum <= bytes_max
+        total += bytes;
+        total <= bytes_max
     };
     bytes.take_while(fits).count().max(1)
 }

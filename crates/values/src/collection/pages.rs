@@ -2,7 +2,7 @@
 //!
 //! A change rewrites only the nodes on its path, regardless of the collection's size, and no row
 //! that is migrated, sent or compared is larger than a node. The key's row holds the *trunk*, a
-//! header that references the roots. All pages of a collection share a *generation* (`life`) that
+//! header that references the roots. All pages of a collection share a *generation* that
 //! is unique within the slot, so the pages of a deleted collection can be garbage collected later.
 //!
 //! # Invariants
@@ -61,7 +61,7 @@ pub struct PageChange {
 /// A tree whose nodes can have pages.
 pub trait Paged {
     /// Returns the location of the tree's pages, if it has any.
-    fn home(&self) -> Option<Home>;
+    fn location(&self) -> Option<Home>;
 
     /// Returns whether no pages were allocated or freed since the last write.
     fn has_same_pages(&self) -> bool;
@@ -73,7 +73,7 @@ pub trait Paged {
     fn write_whole(&mut self, put: &mut dyn FnMut(PageChange));
 
     /// Records the location of the tree's pages.
-    fn settle(&mut self, home: Home);
+    fn set_location(&mut self, location: Home);
 
     /// Loads all pages that are not in memory yet.
     fn read_all(&self);
@@ -121,12 +121,12 @@ impl<T: Stored> Child<T> {
     /// Unshares the nodes that contain a dirty mark. Writing clears those marks, so another copy of
     /// the tree would otherwise mistake its own dirty pages for clean. That copy may be the source
     /// of a `COPY`, or the value that a rollback restores.
-    fn unshare_changed(&mut self) {
+    fn unshare_dirty(&mut self) {
         if self.mark.is_changed()
             && matches!(&**self.node.get(), Node::Inner(_))
             && let Node::Inner(children) = self.node.own()
         {
-            children.iter_mut().for_each(Self::unshare_changed);
+            children.iter_mut().for_each(Self::unshare_dirty);
         }
     }
 
@@ -136,20 +136,20 @@ impl<T: Stored> Child<T> {
         if !all && !self.mark.is_changed() {
             return;
         }
-        let own = self.node.get();
-        let is_inner = matches!(&**own, Node::Inner(_));
-        if let Node::Inner(children) = &**own {
+        let current = self.node.get();
+        let is_inner = matches!(&**current, Node::Inner(_));
+        if let Node::Inner(children) = &**current {
             children.iter().for_each(|child| child.write(all, next, put));
         }
-        let known = self.mark.page();
-        let page = known.unwrap_or(*next);
+        let existing_page = self.mark.page();
+        let page = existing_page.unwrap_or(*next);
         *next = (*next).max(page + 1);
         self.mark.write(page);
-        if injected(InjectedBug::PathUnwritten) && known.is_some() && !all && is_inner {
+        if injected(InjectedBug::PathUnwritten) && existing_page.is_some() && !all && is_inner {
             return;
         }
-        let node: Arc<dyn Page> = own.clone();
-        put(PageChange { page, node: Some(node), is_new: all || known.is_none() });
+        let node: Arc<dyn Page> = current.clone();
+        put(PageChange { page, node: Some(node), is_new: all || existing_page.is_none() });
     }
 
     /// Returns the highest page number in this subtree.
@@ -163,40 +163,40 @@ impl<T: Stored> Child<T> {
 }
 
 impl<T: Stored> Paged for Tree<T> {
-    fn home(&self) -> Option<Home> {
-        self.home
+    fn location(&self) -> Option<Home> {
+        self.location
     }
 
     fn has_same_pages(&self) -> bool {
-        !self.has_new && self.gone.is_empty()
+        !self.has_new_nodes && self.freed_pages.is_empty()
     }
 
     fn write(&mut self, put: &mut dyn FnMut(PageChange)) {
-        self.has_new = false;
-        for page in std::mem::take(&mut self.gone) {
+        self.has_new_nodes = false;
+        for page in std::mem::take(&mut self.freed_pages) {
             if injected(InjectedBug::GonePageStays) {
                 break;
             }
             put(PageChange { page, node: None, is_new: false });
         }
-        self.root.unshare_changed();
+        self.root.unshare_dirty();
         self.root.write(false, &mut self.next_page, put);
     }
 
     fn write_whole(&mut self, put: &mut dyn FnMut(PageChange)) {
-        if self.home.is_none() && !injected(InjectedBug::NodesAsInMemory) {
+        if self.location.is_none() && !injected(InjectedBug::NodesAsInMemory) {
             // Rebuild the tree, because its shape may depend on what this replica had in memory.
             *self = self.iter().cloned().collect();
         }
-        self.gone.clear();
-        self.has_new = false;
+        self.freed_pages.clear();
+        self.has_new_nodes = false;
         self.next_page = self.root.top_page() + 1;
-        self.root.unshare_changed();
+        self.root.unshare_dirty();
         self.root.write(true, &mut self.next_page, put);
     }
 
-    fn settle(&mut self, home: Home) {
-        self.home = Some(home);
+    fn set_location(&mut self, location: Home) {
+        self.location = Some(location);
     }
 
     fn read_all(&self) {
@@ -204,7 +204,7 @@ impl<T: Stored> Paged for Tree<T> {
     }
 
     fn is_loaded(&self) -> bool {
-        self.is_read.as_ref().is_none_or(|is_read| is_read.load(Ordering::Relaxed))
+        self.is_loaded.as_ref().is_none_or(|is_loaded| is_loaded.load(Ordering::Relaxed))
     }
 }
 
@@ -244,34 +244,41 @@ pub enum Source {
 
 /// The pages of a collection that is being opened.
 pub struct Pages {
-    home: Home,
+    location: Home,
     source: Source,
     /// The number of trees opened so far.
     trees: u8,
 }
 
 impl Pages {
-    /// Prepares to open the collection at `home` from `source`.
-    pub fn new(home: Home, source: Source) -> Self {
-        Self { home, source, trees: 0 }
+    /// Prepares to open the collection at `location` from `source`.
+    pub fn new(location: Home, source: Source) -> Self {
+        Self { location, source, trees: 0 }
     }
 
     /// Opens the next tree, reading its root reference from `cursor`.
     pub(super) fn tree<T: Stored>(&mut self, cursor: &mut Cursor<'_>) -> Result<Tree<T>, BadBytes> {
-        let place = NodeRef::take(cursor, 0)?;
+        let node_ref = NodeRef::take(cursor, 0)?;
         let tree = self.trees;
         self.trees += 1;
-        let (node, is_read) = match &mut self.source {
-            Source::All(rows) => (read_with_all_below(rows, tree, place)?, None),
-            Source::Shelf(shelf) => {
-                let reader = Arc::new(NodeLoader { shelf: Arc::clone(shelf), tree });
-                (Link::unread(place, reader), Some(Arc::default()))
+        let (node, is_loaded) = match &mut self.source {
+            Source::All(rows) => (read_with_all_below(rows, tree, node_ref)?, None),
+            Source::Shelf(loader) => {
+                let reader = Arc::new(NodeLoader { loader: Arc::clone(loader), tree });
+                (Link::unread(node_ref, reader), Some(Arc::default()))
             }
         };
-        let root = Child::at(place, node);
+        let root = Child::at(node_ref, node);
         let next_page = cursor.varint()?;
-        let home = Some(self.home);
-        Ok(Tree { root, home, next_page, gone: Vec::new(), has_new: false, is_read })
+        let location = Some(self.location);
+        Ok(Tree {
+            root,
+            location,
+            next_page,
+            freed_pages: Vec::new(),
+            has_new_nodes: false,
+            is_loaded,
+        })
     }
 
     /// Fails if a preloaded page is not referenced by any tree.
@@ -284,27 +291,29 @@ impl Pages {
     }
 }
 
-fn damaged(what: &str) -> BadBytes {
-    BadBytes::new(format!("page: {what}"))
+fn damaged(problem: &str) -> BadBytes {
+    BadBytes::new(format!("page: {problem}"))
 }
 
 /// A lazy loader for the nodes of one tree.
 #[derive(Debug)]
 struct NodeLoader {
-    shelf: Arc<dyn Shelf>,
+    loader: Arc<dyn Shelf>,
     tree: u8,
 }
 
 impl<T: Stored> Reader<T> for NodeLoader {
-    fn read(self: Arc<Self>, place: NodeRef) -> Node<T> {
-        let form = self.shelf.page(numbered(self.tree, place.page));
+    fn read(self: Arc<Self>, node_ref: NodeRef) -> Node<T> {
+        let encoded = self.loader.page(numbered(self.tree, node_ref.page));
         let reader: Arc<dyn Reader<T>> = self.clone();
-        let node = form.map(|form| {
-            read_node(&form, place, &mut |place| Ok(Link::unread(place, Arc::clone(&reader))))
+        let node = encoded.map(|encoded| {
+            read_node(&encoded, node_ref, &mut |node_ref| {
+                Ok(Link::unread(node_ref, Arc::clone(&reader)))
+            })
         });
         match node {
             Some(Ok(node)) => return node,
-            Some(Err(damage)) => self.shelf.is_damaged(damage),
+            Some(Err(error)) => self.loader.is_damaged(error),
             None => {}
         }
         Node::Leaf(Vec::new())
@@ -314,42 +323,43 @@ impl<T: Stored> Reader<T> for NodeLoader {
 fn read_with_all_below<T: Stored>(
     rows: &mut BTreeMap<u64, Bytes>,
     tree: u8,
-    place: NodeRef,
+    node_ref: NodeRef,
 ) -> Result<Link<T>, BadBytes> {
     // Remove the page, so that a corrupt tree cannot reference it twice.
-    let form = rows.remove(&numbered(tree, place.page)).ok_or_else(|| damaged("missing"))?;
-    let node = read_node(&form, place, &mut |place| read_with_all_below(rows, tree, place))?;
+    let encoded = rows.remove(&numbered(tree, node_ref.page)).ok_or_else(|| damaged("missing"))?;
+    let node =
+        read_node(&encoded, node_ref, &mut |node_ref| read_with_all_below(rows, tree, node_ref))?;
     Ok(Link::Read(Arc::new(node)))
 }
 
 /// Decodes a node, using `link` to resolve its children.
 fn read_node<T: Stored>(
-    form: &Bytes,
-    place: NodeRef,
+    encoded: &Bytes,
+    node_ref: NodeRef,
     link: &mut dyn FnMut(NodeRef) -> Result<Link<T>, BadBytes>,
 ) -> Result<Node<T>, BadBytes> {
     /// Deeper than any valid tree, whose item count fits in a word.
     const DEPTH_MAX: usize = 64;
-    if place.depth >= DEPTH_MAX {
+    if node_ref.depth >= DEPTH_MAX {
         return Err(damaged("tree is too deep or cyclic"));
     }
-    let mut cursor = Cursor::new(form);
+    let mut cursor = Cursor::new(encoded);
     let is_inner = cursor.u8()? > 0;
-    let places = cursor.varint()?;
+    let entry_count = cursor.varint()?;
     let node = if is_inner {
-        if places == 0 || places > WIDTH as u64 {
+        if entry_count == 0 || entry_count > WIDTH as u64 {
             return Err(damaged("invalid child count"));
         }
-        let children = (0..places).map(|_| {
-            let place = NodeRef::take(&mut cursor, place.depth + 1)?;
-            Ok(Child::at(place, link(place)?))
+        let children = (0..entry_count).map(|_| {
+            let node_ref = NodeRef::take(&mut cursor, node_ref.depth + 1)?;
+            Ok(Child::at(node_ref, link(node_ref)?))
         });
         Node::Inner(children.collect::<Result<_, BadBytes>>()?)
     } else {
-        let items = (0..places).map(|_| T::take(&mut cursor, form));
+        let items = (0..entry_count).map(|_| T::take(&mut cursor, encoded));
         Node::Leaf(items.collect::<Result<_, _>>()?)
     };
-    if node.count() != place.count || !cursor.is_empty() {
+    if node.count() != node_ref.count || !cursor.is_empty() {
         return Err(damaged("item count or length mismatch"));
     }
     Ok(node)
@@ -365,11 +375,11 @@ impl NodeRef {
 }
 
 impl<T> Child<T> {
-    fn at(place: NodeRef, node: Link<T>) -> Self {
+    fn at(node_ref: NodeRef, node: Link<T>) -> Self {
         Self {
-            count: place.count,
+            count: node_ref.count,
             node,
-            mark: PageMark::written(place.page),
+            mark: PageMark::written(node_ref.page),
             rank: Rank::default(),
         }
     }

@@ -71,11 +71,11 @@ impl Set {
     /// Adds a member. Returns false if it already exists.
     pub fn insert(&mut self, name: &Bytes) -> bool {
         if let Self::Integers(integers) = self {
-            let place = parse_i64(name).map(|number| (number, integers.binary_search(&number)));
-            match place {
+            let position = parse_i64(name).map(|number| (number, integers.binary_search(&number)));
+            match position {
                 Some((_, Ok(_))) => return false,
-                Some((number, Err(place))) if integers.len() < INTEGERS_MAX => {
-                    integers.insert(place, number);
+                Some((number, Err(position))) if integers.len() < INTEGERS_MAX => {
+                    integers.insert(position, number);
                     return true;
                 }
                 _ => {
@@ -94,8 +94,9 @@ impl Set {
     pub fn remove(&mut self, name: &[u8]) -> bool {
         match self {
             Self::Integers(integers) => {
-                let place = parse_i64(name).and_then(|number| integers.binary_search(&number).ok());
-                place.map(|place| integers.remove(place)).is_some()
+                let position =
+                    parse_i64(name).and_then(|number| integers.binary_search(&number).ok());
+                position.map(|position| integers.remove(position)).is_some()
             }
             Self::Names(names) => names.remove(name).is_some(),
         }
@@ -123,8 +124,8 @@ impl Set {
         match self {
             Self::Integers(_) => (self.iter().map(|name| (name, ())).collect(), 0),
             Self::Names(names) => {
-                let (found, next) = names.walk(cursor, count);
-                (found.into_iter().map(|(name, ())| (name.into(), ())).collect(), next)
+                let (members, next) = names.walk(cursor, count);
+                (members.into_iter().map(|(name, ())| (name.into(), ())).collect(), next)
             }
         }
     }
@@ -184,9 +185,9 @@ impl Collection for Set {
         }
     }
 
-    fn each_tree(&mut self, each: &mut dyn FnMut(&mut dyn Paged)) {
+    fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {
         if let Self::Names(names) = self {
-            names.each_tree(each);
+            names.each_tree(visit);
         }
     }
 
@@ -214,19 +215,19 @@ impl Collection for Set {
 impl Typed for Set {
     const KIND: Kind = Kind::Set;
 
-    fn take(form: &Bytes) -> Result<Self, BadBytes> {
-        let mut cursor = Cursor::new(form);
-        let set = if form.first() == Some(&INTEGERS) {
+    fn take(encoded: &Bytes) -> Result<Self, BadBytes> {
+        let mut cursor = Cursor::new(encoded);
+        let set = if encoded.first() == Some(&INTEGERS) {
             cursor.u8()?;
             let count = usize::try_from(cursor.varint()?).unwrap_or(usize::MAX);
             let (numbers, _) = cursor.take(count.saturating_mul(8))?.as_chunks();
             let integers: Vec<i64> = numbers.iter().copied().map(i64::from_be_bytes).collect();
-            if !integers.is_sorted_by(|one, next| one < next) {
+            if !integers.is_sorted_by(|previous, next| previous < next) {
                 return Err(BadBytes::new("set: integers are not in order"));
             }
             Self::Integers(integers)
         } else {
-            Self::Names(Members::take(&mut cursor, form)?)
+            Self::Names(Members::take(&mut cursor, encoded)?)
         };
         if !cursor.is_empty() {
             return Err(BadBytes::new("set: trailing bytes"));
@@ -252,23 +253,23 @@ mod tests {
     use super::*;
 
     fn read_back(set: &Set) -> Set {
-        let mut form = Vec::new();
-        set.put(&mut form);
-        let again = Set::take(&form.into()).unwrap();
-        assert_eq!(again.encoding(&FormLimits::default()), set.encoding(&FormLimits::default()));
-        again
+        let mut encoded = Vec::new();
+        set.put(&mut encoded);
+        let decoded = Set::take(&encoded.into()).unwrap();
+        assert_eq!(decoded.encoding(&FormLimits::default()), set.encoding(&FormLimits::default()));
+        decoded
     }
 
     /// Adds and removes members, covering strings, many integers, and a mix of both.
     #[test]
-    fn it_does_what_a_set_does_in_all_forms() {
-        for names_of_100 in [0_u64, 1, 50] {
+    fn matches_set_model() {
+        for string_percent in [0_u64, 1, 50] {
             let (mut set, mut model) = (Set::default(), BTreeSet::new());
-            let mut state = 3 + names_of_100;
+            let mut state = 3 + string_percent;
             for step in 0..5000_u32 {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 let number = (state >> 40) as i64 % 700 - 300;
-                let is_name = step > 1500 && (state >> 34) % 100 < names_of_100;
+                let is_name = step > 1500 && (state >> 34) % 100 < string_percent;
                 let name = Bytes::from(format!("{}{number}", if is_name { "n" } else { "" }));
                 if state >> 60 < 4 {
                     assert_eq!(set.remove(&name), model.remove(&name));
@@ -289,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn few_integers_are_in_order() {
+    fn intset_is_sorted() {
         let mut set = Set::default();
         for number in [5, -3, 100, 7, 0] {
             set.insert(&number.to_string().into());

@@ -48,7 +48,7 @@ fn rank(score: f64) -> u64 {
 
 /// Sorts members by score, then by name.
 pub fn in_order(mut members: Vec<Scored>) -> Vec<Scored> {
-    members.sort_by(|one, two| one.order(two.score, &two.name));
+    members.sort_by(|a, b| a.order(b.score, &b.name));
     members
 }
 
@@ -79,9 +79,12 @@ impl SortedSet {
 
     /// Converts a small set to a large one by building the score index.
     fn index(&mut self) {
-        self.order =
-            self.order.iter().map(|one| Scored { name: one.name.copied(), ..*one }).collect();
-        let pairs = self.order.iter().map(|one| (one.name.clone(), one.score));
+        self.order = self
+            .order
+            .iter()
+            .map(|member| Scored { name: member.name.copied(), ..*member })
+            .collect();
+        let pairs = self.order.iter().map(|member| (member.name.clone(), member.score));
         self.scores = Some(Many::of(pairs.collect()));
     }
 
@@ -94,7 +97,9 @@ impl SortedSet {
     pub fn score(&self, name: &[u8]) -> Option<f64> {
         match &self.scores {
             Some(scores) => scores.get(name).copied(),
-            None => self.order.iter().find(|one| *one.name == *name).map(|one| one.score),
+            None => {
+                self.order.iter().find(|member| *member.name == *name).map(|member| member.score)
+            }
         }
     }
 
@@ -102,23 +107,26 @@ impl SortedSet {
     pub fn rank(&self, name: &[u8]) -> Option<usize> {
         match &self.scores {
             Some(scores) => {
-                let place = self.place(*scores.get(name)?, name);
-                self.order.get(place).is_some_and(|one| *one.name == *name).then_some(place)
+                let position = self.place(*scores.get(name)?, name);
+                self.order
+                    .get(position)
+                    .is_some_and(|member| *member.name == *name)
+                    .then_some(position)
             }
-            None => self.order.iter().position(|one| *one.name == *name),
+            None => self.order.iter().position(|member| *member.name == *name),
         }
     }
 
     fn place(&self, score: f64, name: &[u8]) -> usize {
-        self.order.partition_point_at(rank(score), |one| one.order(score, name).is_lt())
+        self.order.partition_point_at(rank(score), |member| member.order(score, name).is_lt())
     }
 
     /// Adds a member, or updates its score.
     pub fn insert(&mut self, name: &Bytes, score: f64) {
         let name = match self.rank(name) {
             Some(rank) => {
-                let own = self.order.remove(rank);
-                own.map_or_else(|| Blob::from(name), |own| own.name)
+                let existing = self.order.remove(rank);
+                existing.map_or_else(|| Blob::from(name), |existing| existing.name)
             }
             None => {
                 if self.scores.is_none() && (self.len() >= FEW || name.len() > SHORT) {
@@ -155,8 +163,8 @@ impl SortedSet {
             return;
         }
         if let Some(scores) = &mut self.scores {
-            for one in self.order.range(ranks.clone()) {
-                scores.remove(&one.name);
+            for member in self.order.range(ranks.clone()) {
+                scores.remove(&member.name);
             }
         }
         self.order.remove_range(ranks);
@@ -190,14 +198,14 @@ impl SortedSet {
         let members = self.order.iter();
         if self.is_large() {
             let start = self.order.partition_point(below);
-            start..self.order.partition_point(|one| !above(one)).max(start)
+            start..self.order.partition_point(|member| !above(member)).max(start)
         } else if from_end {
-            let end = self.len() - members.rev().take_while(|one| above(one)).count();
-            let inside = self.order.range(0..end).rev().take_while(|one| !below(one));
+            let end = self.len() - members.rev().take_while(|member| above(member)).count();
+            let inside = self.order.range(0..end).rev().take_while(|member| !below(member));
             end - inside.count()..end
         } else {
-            let start = members.take_while(|one| below(one)).count();
-            let inside = self.order.range(start..self.len()).take_while(|one| !above(one));
+            let start = members.take_while(|member| below(member)).count();
+            let inside = self.order.range(start..self.len()).take_while(|member| !above(member));
             start..start + inside.count()
         }
     }
@@ -207,7 +215,7 @@ impl SortedSet {
     pub fn walk(&self, cursor: u64, count: usize) -> (Vec<(&Blob, &f64)>, u64) {
         match &self.scores {
             Some(scores) => scores.walk(cursor, count),
-            None => (self.order.iter().map(|one| (&one.name, &one.score)).collect(), 0),
+            None => (self.order.iter().map(|member| (&member.name, &member.score)).collect(), 0),
         }
     }
 }
@@ -232,7 +240,9 @@ impl Collection for SortedSet {
         const OVERHEAD: usize = 48;
         match &self.scores {
             Some(scores) => scores.weight() + OVERHEAD * self.len(),
-            None => self.order.iter().map(|one| one.name.len() + one.score.len() + 1).sum(),
+            None => {
+                self.order.iter().map(|member| member.name.len() + member.score.len() + 1).sum()
+            }
         }
     }
 
@@ -249,18 +259,19 @@ impl Collection for SortedSet {
     }
 
     fn encoding(&self, limits: &FormLimits) -> &'static str {
-        let own = self.is_large().then_some((FEW, SHORT));
-        let longest = || self.order.iter().map(|one| one.name.len()).max().unwrap_or_default();
-        match is_in_small_form(limits.sorted_set, own, self.len(), longest) {
+        let small_limits = self.is_large().then_some((FEW, SHORT));
+        let longest =
+            || self.order.iter().map(|member| member.name.len()).max().unwrap_or_default();
+        match is_in_small_form(limits.sorted_set, small_limits, self.len(), longest) {
             true => "listpack",
             false => "skiplist",
         }
     }
 
-    fn each_tree(&mut self, each: &mut dyn FnMut(&mut dyn Paged)) {
-        each(&mut self.order);
+    fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {
+        visit(&mut self.order);
         if let Some(scores) = &mut self.scores {
-            scores.each_tree(each);
+            scores.each_tree(visit);
         }
     }
 
@@ -289,8 +300,8 @@ impl Collection for SortedSet {
 impl Typed for SortedSet {
     const KIND: Kind = Kind::SortedSet;
 
-    fn take(form: &Bytes) -> Result<Self, BadBytes> {
-        let mut cursor = Cursor::new(form);
+    fn take(encoded: &Bytes) -> Result<Self, BadBytes> {
+        let mut cursor = Cursor::new(encoded);
         let is_large = match cursor.u8()? {
             0 => false,
             1 => true,
@@ -299,8 +310,8 @@ impl Typed for SortedSet {
         let count = cursor.varint()?;
         let mut members: Vec<Scored> = Vec::new();
         for _ in 0..count {
-            let name = Blob::take(&mut cursor, form)?;
-            let score = f64::take(&mut cursor, form)?;
+            let name = Blob::take(&mut cursor, encoded)?;
+            let score = f64::take(&mut cursor, encoded)?;
             let is_next = |last: &Scored| last.order(score, &name).is_lt();
             if score.is_nan() || !members.last().is_none_or(is_next) {
                 return Err(BadBytes::new("sorted set: members are not in order"));
@@ -314,7 +325,7 @@ impl Typed for SortedSet {
     }
 
     fn add_part(&mut self, _: usize, part: &Self) {
-        part.order.iter().for_each(|one| self.insert(&(&one.name).into(), one.score));
+        part.order.iter().for_each(|member| self.insert(&(&member.name).into(), member.score));
     }
 
     fn open(trunk: &mut Cursor<'_>, pages: &mut Pages) -> Result<Self, BadBytes> {
@@ -338,9 +349,9 @@ impl Stored for Scored {
         self.score.put(out);
     }
 
-    fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes> {
-        let name = Blob::take(cursor, form)?.copied();
-        Ok(Self { name, score: f64::take(cursor, form)? })
+    fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
+        let name = Blob::take(cursor, encoded)?.copied();
+        Ok(Self { name, score: f64::take(cursor, encoded)? })
     }
 }
 
@@ -351,19 +362,19 @@ mod tests {
     use super::*;
 
     fn read_back(set: &SortedSet) -> SortedSet {
-        let mut form = Vec::new();
-        set.put(&mut form);
-        let again = SortedSet::take(&form.into()).unwrap();
-        assert_eq!((again.weight(), again.is_large()), (set.weight(), set.is_large()));
-        again
+        let mut encoded = Vec::new();
+        set.put(&mut encoded);
+        let decoded = SortedSet::take(&encoded.into()).unwrap();
+        assert_eq!((decoded.weight(), decoded.is_large()), (set.weight(), set.is_large()));
+        decoded
     }
 
     fn pairs(set: &SortedSet) -> Vec<(Bytes, f64)> {
-        set.range(0..set.len()).map(|one| ((&one.name).into(), one.score)).collect()
+        set.range(0..set.len()).map(|member| ((&member.name).into(), member.score)).collect()
     }
 
     #[test]
-    fn it_does_what_a_sorted_list_does_through_both_forms() {
+    fn matches_sorted_list_model() {
         let (mut set, mut model) = (SortedSet::default(), BTreeMap::new());
         let mut state = 3_u64;
         for step in 0..6000_u32 {
@@ -380,14 +391,20 @@ mod tests {
             if step % 97 == 0 {
                 set = read_back(&set);
                 let mut sorted: Vec<_> = model.clone().into_iter().collect();
-                sorted.sort_by(|one, two| one.1.total_cmp(&two.1).then(one.0.cmp(&two.0)));
+                sorted.sort_by(|member, b| member.1.total_cmp(&b.1).then(member.0.cmp(&b.0)));
                 assert_eq!(pairs(&set), sorted);
                 for (rank, (name, _)) in sorted.iter().enumerate() {
                     assert_eq!(set.rank(name), Some(rank));
                 }
-                let first = sorted.iter().position(|one| one.1 >= -3.0).unwrap_or(sorted.len());
-                let last = sorted.iter().rposition(|one| one.1 <= 7.0).map_or(0, |last| last + 1);
-                let span = set.span(step % 2 == 0, |one| one.score < -3.0, |one| one.score > 7.0);
+                let first =
+                    sorted.iter().position(|member| member.1 >= -3.0).unwrap_or(sorted.len());
+                let last =
+                    sorted.iter().rposition(|member| member.1 <= 7.0).map_or(0, |last| last + 1);
+                let span = set.span(
+                    step % 2 == 0,
+                    |member| member.score < -3.0,
+                    |member| member.score > 7.0,
+                );
                 assert!(span == (first..last) || span.is_empty() && first >= last);
                 if step % 5 == 0 {
                     set.remove_range(span.clone());
@@ -401,19 +418,19 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_no_sorted_set_are_refused() {
+    fn rejects_corrupt_input() {
         let mut set = SortedSet::default();
         set.insert(&Bytes::from_static(b"a"), 1.0);
         set.insert(&Bytes::from_static(b"b"), 2.0);
-        let mut form = Vec::new();
-        set.put(&mut form);
-        for at in 0..form.len() {
-            assert!(SortedSet::take(&form[..at].to_vec().into()).is_err());
-            let mut other = form.clone();
-            other[at] ^= 0xff;
-            drop(SortedSet::take(&other.into()));
+        let mut encoded = Vec::new();
+        set.put(&mut encoded);
+        for at in 0..encoded.len() {
+            assert!(SortedSet::take(&encoded[..at].to_vec().into()).is_err());
+            let mut corrupt = encoded.clone();
+            corrupt[at] ^= 0xff;
+            drop(SortedSet::take(&corrupt.into()));
         }
-        let swapped = [&form[..2], &form[12..], &form[2..12]].concat();
+        let swapped = [&encoded[..2], &encoded[12..], &encoded[2..12]].concat();
         assert!(SortedSet::take(&swapped.into()).is_err());
     }
 }

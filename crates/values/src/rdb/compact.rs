@@ -30,10 +30,10 @@ const END: u8 = 0xff;
 impl Reader {
     /// Reads a string in a compact encoding, and returns its elements.
     pub(super) fn unpacked(&mut self, packing: Packing) -> Result<Vec<Bytes>, BadBytes> {
-        let mut packed = Self::new(self.string()?);
-        let mut next = packing.elements(&mut packed)?;
+        let mut reader = Self::new(self.string()?);
+        let mut next = packing.elements(&mut reader)?;
         let mut elements = Vec::new();
-        while let Some(element) = next(&mut packed)? {
+        while let Some(element) = next(&mut reader)? {
             self.spend(PART_BYTES)?;
             elements.push(element);
         }
@@ -43,38 +43,38 @@ impl Reader {
 
 impl Packing {
     /// Reads the header, and returns a function that reads the elements.
-    fn elements(self, packed: &mut Reader) -> Result<Next, BadBytes> {
+    fn elements(self, reader: &mut Reader) -> Result<Next, BadBytes> {
         Ok(match self {
             Self::ListPack => {
                 // The length in bytes, and the number of elements.
-                packed.take(4 + 2)?;
+                reader.take(4 + 2)?;
                 Box::new(list_pack)
             }
             Self::ZipList => {
                 // The length in bytes, the offset of the last element, and the number of elements.
-                packed.take(4 + 4 + 2)?;
+                reader.take(4 + 4 + 2)?;
                 Box::new(zip_list)
             }
             Self::ZipMap => {
                 // The number of pairs.
-                packed.take(1)?;
+                reader.take(1)?;
                 let mut is_value = false;
-                Box::new(move |packed| {
-                    let text = zip_map(packed, is_value);
+                Box::new(move |reader| {
+                    let text = zip_map(reader, is_value);
                     is_value = !is_value;
                     text
                 })
             }
             Self::IntSet => {
-                let width = u32::from_le_bytes(packed.array()?);
-                let mut left = u32::from_le_bytes(packed.array()?);
+                let width = u32::from_le_bytes(reader.array()?);
+                let mut remaining = u32::from_le_bytes(reader.array()?);
                 if !matches!(width, 2 | 4 | 8) {
                     return Err(BadBytes::new("RDB: invalid intset width"));
                 }
-                Box::new(move |packed| {
-                    let Some(rest) = left.checked_sub(1) else { return Ok(None) };
-                    left = rest;
-                    integer(packed, u64::from(width)).map(Some)
+                Box::new(move |reader| {
+                    let Some(rest) = remaining.checked_sub(1) else { return Ok(None) };
+                    remaining = rest;
+                    integer(reader, u64::from(width)).map(Some)
                 })
             }
         })
@@ -82,39 +82,39 @@ impl Packing {
 }
 
 /// Reads a little-endian signed integer of `width` bytes, and formats it in decimal.
-fn integer(packed: &mut Reader, width: u64) -> Result<Bytes, BadBytes> {
-    let bytes = packed.take(width)?;
+fn integer(reader: &mut Reader, width: u64) -> Result<Bytes, BadBytes> {
+    let bytes = reader.take(width)?;
     let sign = if bytes.last().is_some_and(|high| *high >= 0x80) { -1 } else { 0 };
     Ok(format_i64(bytes.iter().rev().fold(sign, |number, byte| number << 8 | i64::from(*byte))))
 }
 
-fn list_pack(packed: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
-    let before = packed.left();
-    let first = packed.byte()?;
+fn list_pack(reader: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
+    let before = reader.left();
+    let first = reader.byte()?;
     let element = match first {
         END => return Ok(None),
         0x00..=0x7f => format_i64(first.into()),
-        0x80..=0xbf => packed.take(u64::from(first & 0x3f))?,
+        0x80..=0xbf => reader.take(u64::from(first & 0x3f))?,
         0xc0..=0xdf => {
             // The highest of the 13 bits is the sign.
             let number = u16::from_be_bytes([first << 3, 0]).cast_signed() >> 3;
-            format_i64((number | i16::from(packed.byte()?)).into())
+            format_i64((number | i16::from(reader.byte()?)).into())
         }
         0xe0..=0xef => {
-            let length = u16::from_be_bytes([first & 0x0f, packed.byte()?]);
-            packed.take(length.into())?
+            let length = u16::from_be_bytes([first & 0x0f, reader.byte()?]);
+            reader.take(length.into())?
         }
         0xf0 => {
-            let length = u32::from_le_bytes(packed.array()?);
-            packed.take(length.into())?
+            let length = u32::from_le_bytes(reader.array()?);
+            reader.take(length.into())?
         }
-        0xf1 => integer(packed, 2)?,
-        0xf2 => integer(packed, 3)?,
-        0xf3 => integer(packed, 4)?,
-        0xf4 => integer(packed, 8)?,
+        0xf1 => integer(reader, 2)?,
+        0xf2 => integer(reader, 3)?,
+        0xf3 => integer(reader, 4)?,
+        0xf4 => integer(reader, 8)?,
         _ => return Err(BadBytes::new("RDB: unknown listpack encoding")),
     };
-    packed.take(backward_length(before - packed.left()).len() as u64)?;
+    reader.take(backward_length(before - reader.left()).len() as u64)?;
     Ok(Some(element))
 }
 
@@ -133,43 +133,43 @@ pub(super) fn backward_length(length: usize) -> Vec<u8> {
     (0..count).rev().map(byte).collect()
 }
 
-fn zip_list(packed: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
-    match packed.byte()? {
+fn zip_list(reader: &mut Reader) -> Result<Option<Bytes>, BadBytes> {
+    match reader.byte()? {
         END => return Ok(None),
         // The previous element's length takes 4 more bytes.
-        0xfe => drop(packed.take(4)?),
+        0xfe => drop(reader.take(4)?),
         _ => {}
     }
-    let first = packed.byte()?;
+    let first = reader.byte()?;
     Ok(Some(match first {
-        0x00..=0x3f => packed.take(first.into())?,
+        0x00..=0x3f => reader.take(first.into())?,
         0x40..=0x7f => {
-            let length = u16::from_be_bytes([first & 0x3f, packed.byte()?]);
-            packed.take(length.into())?
+            let length = u16::from_be_bytes([first & 0x3f, reader.byte()?]);
+            reader.take(length.into())?
         }
         0x80..=0xbf => {
-            let length = u32::from_be_bytes(packed.array()?);
-            packed.take(length.into())?
+            let length = u32::from_be_bytes(reader.array()?);
+            reader.take(length.into())?
         }
-        0xc0 => integer(packed, 2)?,
-        0xd0 => integer(packed, 4)?,
-        0xe0 => integer(packed, 8)?,
-        0xf0 => integer(packed, 3)?,
-        0xfe => integer(packed, 1)?,
+        0xc0 => integer(reader, 2)?,
+        0xd0 => integer(reader, 4)?,
+        0xe0 => integer(reader, 8)?,
+        0xf0 => integer(reader, 3)?,
+        0xfe => integer(reader, 1)?,
         0xf1..=0xfd => format_i64(i64::from(first - 0xf1)),
         _ => return Err(BadBytes::new("RDB: unknown ziplist encoding")),
     }))
 }
 
 /// Reads a zipmap field or value. A value may be followed by free space.
-fn zip_map(packed: &mut Reader, is_value: bool) -> Result<Option<Bytes>, BadBytes> {
-    let length = match packed.byte()? {
+fn zip_map(reader: &mut Reader, is_value: bool) -> Result<Option<Bytes>, BadBytes> {
+    let length = match reader.byte()? {
         END => return Ok(None),
-        0xfe => u32::from_le_bytes(packed.array()?),
+        0xfe => u32::from_le_bytes(reader.array()?),
         length => length.into(),
     };
-    let free = if is_value { packed.byte()? } else { 0 };
-    let text = packed.take(length.into())?;
-    packed.take(free.into())?;
+    let free = if is_value { reader.byte()? } else { 0 };
+    let text = reader.take(length.into())?;
+    reader.take(free.into())?;
     Ok(Some(text))
 }

@@ -8,10 +8,10 @@ pub(super) fn sum(bytes: &[u8]) -> u64 {
     CRC.checksum(bytes)
 }
 
-/// Extends `sum`, the checksum of the preceding bytes, by `bytes`.
-pub(super) fn add(sum: u64, bytes: &[u8]) -> u64 {
-    // The crate reflects the initial value, and `sum` is reflected already.
-    let mut digest = CRC.digest_with_initial(sum.reverse_bits());
+/// Extends `checksum`, the checksum of the preceding bytes, by `bytes`.
+pub(super) fn add(checksum: u64, bytes: &[u8]) -> u64 {
+    // The crate reflects the initial value, and `checksum` is reflected already.
+    let mut digest = CRC.digest_with_initial(checksum.reverse_bits());
     digest.update(bytes);
     digest.finalize()
 }
@@ -19,7 +19,7 @@ pub(super) fn add(sum: u64, bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn the_sum_is_the_known_one() {
+    fn matches_test_vector() {
         assert_eq!(super::sum(b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         assert_eq!(super::add(super::sum(b"1234"), b"56789"), 0xe9c6_d914_c4b8_d9ca);
     }

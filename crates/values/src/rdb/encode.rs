@@ -57,7 +57,7 @@ fn typed<C: Typed>(value: &Value) -> Result<C, BadBytes> {
     value.typed().unwrap_or_else(|| Err(BadBytes::new("unexpected value type")))
 }
 
-fn head(out: &mut Vec<u8>, of_type: u8, count: usize) {
-    out.push(of_type);
+fn head(out: &mut Vec<u8>, value_type: u8, count: usize) {
+    out.push(value_type);
     put_length(out, count as u64);
 }

@@ -12,14 +12,14 @@ use crate::BadBytes;
 /// Reads the fields and values of a hash. Returns `None` if any field has an expiry.
 pub(super) fn read(
     reader: &mut Reader,
-    of_type: u8,
+    value_type: u8,
 ) -> Result<Option<Vec<(Bytes, Bytes)>>, BadBytes> {
-    if matches!(of_type, types::HASH_TTL | types::HASH_TTL_LIST_PACK) {
+    if matches!(value_type, types::HASH_TTL | types::HASH_TTL_LIST_PACK) {
         // The earliest expiry. It is stale after HPERSIST.
         reader.take(8)?;
     }
     let (mut fields, mut expires) = (Vec::new(), false);
-    match of_type {
+    match value_type {
         // Field, value, expiry (-1 for none).
         types::VALKEY_HASH_TTL if reader.is_valkey() => {
             for _ in 0..reader.length()? {

@@ -114,8 +114,8 @@ impl Format {
 }
 
 /// Returns the version in a file header, or `None` if it is not an RDB header.
-pub fn version(begin: &[u8; VERSION_BYTES]) -> Option<u32> {
-    Format::of(begin).map(|format| format.version)
+pub fn version(header: &[u8; VERSION_BYTES]) -> Option<u32> {
+    Format::of(header).map(|format| format.version)
 }
 
 /// Parses the item at the start of `bytes` in Redis' dialect, and returns it with the remaining
@@ -169,9 +169,9 @@ fn read(reader: &mut Reader) -> Result<Record, BadBytes> {
             codes::LIBRARY => break Item::Library(reader.string()?),
             codes::DATABASE => break Item::Database(reader.length()?),
             codes::END => break Item::End,
-            of_type => {
+            value_type => {
                 let key = reader.string()?;
-                match reader.decode(of_type).map_err(|error| of_key(&key, error))? {
+                match reader.decode(value_type).map_err(|error| of_key(&key, error))? {
                     Decoded::Value(value) => break Item::Key { key, value, ends_at },
                     // Redis skips such a key, too.
                     Decoded::Empty => break Item::Note,

@@ -7,37 +7,37 @@
 //!          | 111ooooo nnnnnnnn oooooooo                 copy n+9 bytes from offset o+1 back
 //! ```
 
-/// Decompresses `packed`. Returns `None` unless it is valid and yields exactly `length` bytes.
-pub(super) fn unpack(packed: &[u8], length: usize) -> Option<Vec<u8>> {
+/// Decompresses `compressed`. Returns `None` unless it is valid and yields exactly `length` bytes.
+pub(super) fn unpack(compressed: &[u8], length: usize) -> Option<Vec<u8>> {
     // The maximum compression ratio, which bounds the allocation for a bogus length.
     const GAIN_MAX: usize = 88;
-    if length > packed.len().saturating_mul(GAIN_MAX) {
+    if length > compressed.len().saturating_mul(GAIN_MAX) {
         return None;
     }
-    let mut text = Vec::with_capacity(length);
-    let mut rest = packed.iter().copied();
+    let mut output = Vec::with_capacity(length);
+    let mut rest = compressed.iter().copied();
     while let Some(first) = rest.next() {
         if first < 0x20 {
             for _ in 0..=first {
-                text.push(rest.next()?);
+                output.push(rest.next()?);
             }
         } else {
             let count = match first >> 5 {
                 7 => usize::from(rest.next()?) + 9,
                 count => usize::from(count) + 2,
             };
-            let back = (usize::from(first & 0x1f) << 8 | usize::from(rest.next()?)) + 1;
-            let start = text.len().checked_sub(back)?;
+            let distance = (usize::from(first & 0x1f) << 8 | usize::from(rest.next()?)) + 1;
+            let start = output.len().checked_sub(distance)?;
             // The source may overlap the output, so copy byte by byte.
             for at in start..start + count {
-                text.push(text[at]);
+                output.push(output[at]);
             }
         }
-        if text.len() > length {
+        if output.len() > length {
             return None;
         }
     }
-    (text.len() == length).then_some(text)
+    (output.len() == length).then_some(output)
 }
 
 #[cfg(test)]
@@ -45,13 +45,13 @@ mod tests {
     use super::unpack;
 
     #[test]
-    fn copies_reach_into_what_they_make() {
+    fn handles_overlapping_copies() {
         assert_eq!(unpack(b"\x01ab\x40\x01\x00c", 7).unwrap(), b"abababc");
         assert_eq!(unpack(b"\x00a\xe0\xff\x00", 265).unwrap(), vec![b'a'; 265]);
-        for (packed, length) in
+        for (compressed, length) in
             [(&b"\x01a"[..], 2), (b"\x40\x00", 4), (b"\x00a", 2), (b"\x01ab", 1)]
         {
-            assert_eq!(unpack(packed, length), None);
+            assert_eq!(unpack(compressed, length), None);
         }
         assert_eq!(unpack(b"\x00a", usize::MAX), None);
     }

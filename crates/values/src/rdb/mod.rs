@@ -100,14 +100,14 @@ impl Decoded {
         match self {
             Self::Value(value) => Ok(value),
             Self::Empty => Err(BadBytes::new("RDB: empty collection")),
-            Self::Unsupported(what) => Err(BadBytes::new(what.to_string())),
+            Self::Unsupported(unsupported) => Err(BadBytes::new(unsupported.to_string())),
         }
     }
 }
 
-/// Extends `sum`, the checksum of a file's preceding bytes, by `bytes`.
-pub fn checksum(sum: u64, bytes: &[u8]) -> u64 {
-    crc64::add(sum, bytes)
+/// Extends `crc`, the checksum of a file's preceding bytes, by `bytes`.
+pub fn checksum(crc: u64, bytes: &[u8]) -> u64 {
+    crc64::add(crc, bytes)
 }
 
 /// Serializes a value as a `DUMP` payload.
@@ -121,18 +121,18 @@ pub fn dump(value: &Value) -> Result<Bytes, BadBytes> {
 /// Turns `content` into a payload by appending the version and checksum.
 pub fn seal(mut content: Vec<u8>) -> Bytes {
     content.extend_from_slice(&VERSION.to_le_bytes());
-    let sum = crc64::sum(&content);
-    content.extend_from_slice(&sum.to_le_bytes());
+    let crc = crc64::sum(&content);
+    content.extend_from_slice(&crc.to_le_bytes());
     content.into()
 }
 
 /// Returns a reader over the type and body of a `DUMP` payload, or `None` if its checksum is wrong.
 pub fn open(payload: &Bytes) -> Option<Reader> {
     let body = payload.len().checked_sub(FOOTER_BYTES)?;
-    let (signed, sum) = payload.split_last_chunk::<8>()?;
-    let version = u16::from_le_bytes([signed[body], signed[body + 1]]);
+    let (content, crc) = payload.split_last_chunk::<8>()?;
+    let version = u16::from_le_bytes([content[body], content[body + 1]]);
     let reader = Reader::new(payload.slice(..body)).of_valkey(version >= VALKEY_VERSION_MIN);
-    (u64::from_le_bytes(*sum) == crc64::sum(signed)).then_some(reader)
+    (u64::from_le_bytes(*crc) == crc64::sum(content)).then_some(reader)
 }
 
 /// Decodes the value in a `DUMP` payload.
@@ -150,25 +150,25 @@ impl Reader {
     ///
     /// # Errors
     /// Fails if the value is corrupt, too large, [`Unsupported`] or of an unknown type.
-    pub fn value(&mut self, of_type: u8) -> Result<Value, BadBytes> {
-        self.decode(of_type)?.into_value()
+    pub fn value(&mut self, value_type: u8) -> Result<Value, BadBytes> {
+        self.decode(value_type)?.into_value()
     }
 
     /// Reads the content of a DUMP payload: optional metadata, a type, and a value.
     pub fn payload(&mut self) -> Result<Decoded, BadBytes> {
-        let mut of_type = self.byte()?;
-        if of_type == types::KEY_METADATA && !self.is_valkey() {
+        let mut value_type = self.byte()?;
+        if value_type == types::KEY_METADATA && !self.is_valkey() {
             unsupported::skip_key_metadata(self)?;
-            of_type = self.byte()?;
+            value_type = self.byte()?;
         }
-        self.decode(of_type)
+        self.decode(value_type)
     }
 
-    fn decode(&mut self, of_type: u8) -> Result<Decoded, BadBytes> {
-        let unknown = || Err(BadBytes::new(format!("RDB: type {of_type} is unknown")));
+    fn decode(&mut self, value_type: u8) -> Result<Decoded, BadBytes> {
+        let unknown = || Err(BadBytes::new(format!("RDB: type {value_type} is unknown")));
         self.renew_budget();
-        match of_type {
-            _ if self.is_valkey() && of_type > types::VALKEY_HASH_TTL => unknown(),
+        match value_type {
+            _ if self.is_valkey() && value_type > types::VALKEY_HASH_TTL => unknown(),
             types::STRING => Ok(Decoded::Value(Value::String(self.string()?))),
             types::LIST => {
                 let count = self.length()?;
@@ -222,7 +222,7 @@ impl Reader {
             types::SORTED_SET_ZIP_LIST => scored(pairs(self.unpacked(Packing::ZipList)?)?),
             types::SORTED_SET_LIST_PACK => scored(pairs(self.unpacked(Packing::ListPack)?)?),
             types::HASH_TTL_PRERELEASE..=types::HASH_TTL_LIST_PACK => {
-                match field_expiry::read(self, of_type)? {
+                match field_expiry::read(self, value_type)? {
                     Some(fields) => hash(fields),
                     None => Ok(Decoded::Unsupported(Unsupported::FieldExpiry)),
                 }
@@ -231,7 +231,7 @@ impl Reader {
             | types::STREAM_2
             | types::STREAM_3
             | types::STREAM_4
-            | types::STREAM_5 => Ok(Decoded::Value(Value::of(&stream::read(self, of_type)?))),
+            | types::STREAM_5 => Ok(Decoded::Value(Value::of(&stream::read(self, value_type)?))),
             types::MODULE => {
                 let name = unsupported::skip_module_value(self)?;
                 Ok(Decoded::Unsupported(Unsupported::Module(name)))
@@ -273,7 +273,7 @@ fn sorted_set(members: Vec<(Bytes, f64)>) -> Result<Decoded, BadBytes> {
     }
     let mut names: Vec<&Bytes> = members.iter().map(|(name, _)| name).collect();
     names.sort_unstable();
-    if !names.is_sorted_by(|one, next| one < next) {
+    if !names.is_sorted_by(|previous, next| previous < next) {
         return twice();
     }
     let members = members.into_iter().map(|(name, score)| Scored { score, name: name.into() });

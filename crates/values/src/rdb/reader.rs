@@ -134,10 +134,10 @@ impl Reader {
             Length::Special(1) => format_i64(i16::from_le_bytes(self.array()?).into()),
             Length::Special(2) => format_i64(i32::from_le_bytes(self.array()?).into()),
             Length::Special(3) => {
-                let (packed, length) = (self.length()?, self.length()?);
+                let (compressed, length) = (self.length()?, self.length()?);
                 let length = usize::try_from(length).unwrap_or(usize::MAX);
                 self.spend(length)?;
-                let text = lzf::unpack(&self.take(packed)?, length);
+                let text = lzf::unpack(&self.take(compressed)?, length);
                 text.ok_or_else(|| BadBytes::new("RDB: corrupt LZF string"))?.into()
             }
             Length::Special(_) => return Err(BadBytes::new("RDB: unknown string encoding")),
@@ -159,8 +159,8 @@ impl Reader {
 
     /// Charges `bytes` of memory to the budget.
     pub(super) fn spend(&mut self, bytes: usize) -> Result<(), BadBytes> {
-        let left = self.budget.checked_sub(bytes);
-        self.budget = left.ok_or_else(|| BadBytes::new("RDB: value too large"))?;
+        let remaining = self.budget.checked_sub(bytes);
+        self.budget = remaining.ok_or_else(|| BadBytes::new("RDB: value too large"))?;
         Ok(())
     }
 

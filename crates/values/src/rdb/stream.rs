@@ -34,7 +34,7 @@ const ENTRY_HEAD: i64 = 3;
 /// The approximate memory of a group or consumer, which takes only a few bytes in a payload.
 const MEMBER_BYTES: usize = 128;
 
-pub(super) fn read(reader: &mut Reader, of_type: u8) -> Result<Stream, BadBytes> {
+pub(super) fn read(reader: &mut Reader, value_type: u8) -> Result<Stream, BadBytes> {
     let mut stream = Stream::default();
     for _ in 0..reader.length()? {
         let key = reader.string()?;
@@ -51,7 +51,7 @@ pub(super) fn read(reader: &mut Reader, of_type: u8) -> Result<Stream, BadBytes>
         return Err(BadBytes::new("RDB: stream entry id exceeds the last id"));
     }
     (stream.last, stream.added) = (last, length);
-    if of_type != types::STREAM {
+    if value_type != types::STREAM {
         // Skip the first id, which follows from the entries.
         numbers(reader)?;
         stream.deleted = numbers(reader)?;
@@ -61,8 +61,8 @@ pub(super) fn read(reader: &mut Reader, of_type: u8) -> Result<Stream, BadBytes>
         }
     }
     for _ in 0..reader.length()? {
-        let mut group = group(reader, of_type)?;
-        if of_type == types::STREAM {
+        let mut group = group(reader, value_type)?;
+        if value_type == types::STREAM {
             group.read = stream.number(group.last);
         }
         if stream.group(&group.name).is_some() {
@@ -70,7 +70,7 @@ pub(super) fn read(reader: &mut Reader, of_type: u8) -> Result<Stream, BadBytes>
         }
         stream.set_group(group);
     }
-    if of_type >= types::STREAM_4 {
+    if value_type >= types::STREAM_4 {
         skip_producers(reader)?;
     }
     Ok(stream)
@@ -108,8 +108,8 @@ fn block(
     first: Id,
     elements: &mut impl Iterator<Item = Bytes>,
 ) -> Result<(), BadBytes> {
-    let damage = || BadBytes::new("RDB: corrupt stream listpack");
-    let entries = number(elements)?.checked_add(number(elements)?).ok_or_else(damage)?;
+    let corrupt = || BadBytes::new("RDB: corrupt stream listpack");
+    let entries = number(elements)?.checked_add(number(elements)?).ok_or_else(corrupt)?;
     let count = number(elements)?;
     let fields: Vec<Bytes> = (0..count).map_while(|_| elements.next()).collect();
     number(elements)?;
@@ -117,18 +117,18 @@ fn block(
         let flags = number(elements)?;
         let ms = first.ms().wrapping_add_signed(number(elements)?);
         let id = Id::new(ms, first.seq().wrapping_add_signed(number(elements)?));
-        let mut value = || elements.next().ok_or_else(damage);
+        let mut value = || elements.next().ok_or_else(corrupt);
         let pairs = if flags & HAS_SAME_FIELDS != 0 {
             let pair = |field: &Bytes| Ok((field.clone(), value()?));
             fields.iter().map(pair).collect::<Result<Vec<_>, _>>()?
         } else {
-            let count = parse_i64(&value()?).ok_or_else(damage)?;
+            let count = parse_i64(&value()?).ok_or_else(corrupt)?;
             (0..count).map(|_| Ok((value()?, value()?))).collect::<Result<Vec<_>, _>>()?
         };
         number(elements)?;
         if flags & IS_DELETED == 0 {
             if id <= stream.last || pairs.is_empty() {
-                return Err(damage());
+                return Err(corrupt());
             }
             // Each entry gets a copy of the block's fields, so charge for them.
             reader.spend(pairs.iter().map(|(field, value)| field.len() + value.len()).sum())?;
@@ -143,60 +143,61 @@ fn number(elements: &mut impl Iterator<Item = Bytes>) -> Result<i64, BadBytes> {
     number.ok_or_else(|| BadBytes::new("RDB: expected an integer in a stream listpack"))
 }
 
-fn group(reader: &mut Reader, of_type: u8) -> Result<Group, BadBytes> {
+fn group(reader: &mut Reader, value_type: u8) -> Result<Group, BadBytes> {
     let (name, last) = (reader.string()?, numbers(reader)?);
-    let read = match of_type {
+    let read = match value_type {
         types::STREAM => None,
         // A negative count means unknown.
         _ => Some(reader.length()?.cast_signed()).filter(|read| *read >= 0),
     };
     reader.spend(MEMBER_BYTES)?;
     let mut group = Group::new(&name, last, read);
-    let mut given = BTreeMap::new();
+    let mut deliveries = BTreeMap::new();
     for _ in 0..reader.length()? {
         let id = id(reader)?;
-        given.insert(id, (time(reader)?, reader.length()?.cast_signed()));
+        deliveries.insert(id, (time(reader)?, reader.length()?.cast_signed()));
     }
     for _ in 0..reader.length()? {
         let consumer = reader.string()?;
         let seen = time(reader)?;
-        if of_type >= types::STREAM_3 {
+        if value_type >= types::STREAM_3 {
             time(reader)?;
         }
         reader.spend(MEMBER_BYTES)?;
         if !group.create_consumer(&consumer, seen) {
             return Err(BadBytes::new("RDB: duplicate consumer"));
         }
-        assign(reader, &mut group, &consumer, &mut given)?;
+        assign(reader, &mut group, &consumer, &mut deliveries)?;
     }
-    if of_type >= types::STREAM_5 {
+    if value_type >= types::STREAM_5 {
         // XNACK leaves pending entries without an owner. Redis's XPENDING shows their consumer as
         // the empty string, so a consumer of that name owns them here, until they are claimed.
-        if !given.is_empty() {
+        if !deliveries.is_empty() {
             group.create_consumer(b"", 0);
         }
-        assign(reader, &mut group, &Bytes::new(), &mut given)?;
+        assign(reader, &mut group, &Bytes::new(), &mut deliveries)?;
     }
-    match given.is_empty() {
+    match deliveries.is_empty() {
         true => Ok(group),
         false => Err(BadBytes::new("RDB: pending entry without a consumer")),
     }
 }
 
-/// Reads a list of ids, and moves their delivery times and counts from `given` to a consumer.
+/// Reads a list of ids, and moves their delivery times and counts from `deliveries` to a consumer.
 fn assign(
     reader: &mut Reader,
     group: &mut Group,
     consumer: &Bytes,
-    given: &mut BTreeMap<Id, (u64, i64)>,
+    deliveries: &mut BTreeMap<Id, (u64, i64)>,
 ) -> Result<(), BadBytes> {
     for _ in 0..reader.length()? {
         let id = id(reader)?;
-        let known = given.remove(&id);
-        let (given, times) = known.ok_or_else(|| BadBytes::new("RDB: an unknown pending entry"))?;
+        let delivery = deliveries.remove(&id);
+        let (delivered_at, delivery_count) =
+            delivery.ok_or_else(|| BadBytes::new("RDB: an unknown pending entry"))?;
         // Each entry looks its consumer up by name, so a long name multiplies the work.
         reader.spend(consumer.len())?;
-        group.set(Pending { id, consumer: consumer.clone(), given, times });
+        group.set(Pending { id, consumer: consumer.clone(), given: delivered_at, delivery_count });
     }
     Ok(())
 }
@@ -231,7 +232,7 @@ pub(super) fn put(stream: &Stream, out: &mut Vec<u8>) {
         for pending in group.pending().iter() {
             put_id(out, pending.id);
             out.extend(pending.given.to_le_bytes());
-            put_length(out, pending.times.cast_unsigned());
+            put_length(out, pending.delivery_count.cast_unsigned());
         }
         put_length(out, group.consumers().len() as u64);
         for consumer in group.consumers().iter() {
@@ -262,13 +263,13 @@ fn pack(first: Id, entries: &[&Entry]) -> Bytes {
     shared.iter().for_each(|field| pack.text(field));
     pack.numbers([0]);
     for entry in entries {
-        let has_same = fields(entry) == shared;
+        let has_same_fields = fields(entry) == shared;
         let ms = entry.id.ms().wrapping_sub(first.ms()).cast_signed();
         let seq = entry.id.seq().wrapping_sub(first.seq()).cast_signed();
-        pack.numbers([if has_same { HAS_SAME_FIELDS } else { 0 }, ms, seq]);
+        pack.numbers([if has_same_fields { HAS_SAME_FIELDS } else { 0 }, ms, seq]);
         let words: Vec<Bytes> = entry.words().collect();
         let count = words.len() as i64 / 2;
-        if has_same {
+        if has_same_fields {
             words.iter().skip(1).step_by(2).for_each(|value| pack.text(value));
             pack.numbers([count + ENTRY_HEAD]);
         } else {

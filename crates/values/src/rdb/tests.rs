@@ -5,9 +5,9 @@ use crate::checksum::hash64;
 
 /// Returns payloads written by several versions of Redis.
 fn payloads() -> Vec<Bytes> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../kv/tests/dumps");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../kv/tests/dumps");
     let mut paths: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let texts = paths.iter().map(|path| std::fs::read_to_string(path).unwrap());
     let payload = |line: &str| {
@@ -20,8 +20,8 @@ fn payloads() -> Vec<Bytes> {
 
 fn read(body: &Bytes) -> Result<Value, BadBytes> {
     let mut reader = Reader::new(body.clone());
-    let of_type = reader.byte()?;
-    reader.value(of_type)
+    let value_type = reader.byte()?;
+    reader.value(value_type)
 }
 
 /// Checks that an accepted value can be stored and dumped again.
@@ -29,13 +29,13 @@ fn check(value: &Value) {
     if value.kind() != crate::Kind::String {
         assert_eq!(&Value::read(value.kind(), &value.to_bytes()).unwrap(), value);
     }
-    let again = open(&dump(value).unwrap()).unwrap();
-    let again = read(&again.rest()).unwrap();
-    assert_eq!(again.kind(), value.kind());
+    let reopened = open(&dump(value).unwrap()).unwrap();
+    let reopened = read(&reopened.rest()).unwrap();
+    assert_eq!(reopened.kind(), value.kind());
 }
 
 #[test]
-fn damaged_payloads_are_read_or_refused() {
+fn corrupt_payloads_do_not_panic() {
     const ROUNDS: u64 = 4_000;
     let payloads = payloads();
     let mut accepted = 0;
@@ -65,24 +65,24 @@ fn damaged_payloads_are_read_or_refused() {
 }
 
 #[test]
-fn a_payload_with_another_checksum_is_refused() {
+fn rejects_wrong_checksum() {
     let payload = dump(&Value::String(Bytes::from_static(b"text"))).unwrap();
     assert!(open(&payload).is_some());
     for at in 0..payload.len() {
         assert!(open(&payload.slice(..at)).is_none());
-        let mut other = payload.to_vec();
-        other[at] ^= 1;
-        assert!(open(&other.into()).is_none());
+        let mut corrupt = payload.to_vec();
+        corrupt[at] ^= 1;
+        assert!(open(&corrupt.into()).is_none());
     }
 }
 
 fn sealed(content: &[u8], version: u16) -> Bytes {
-    let signed = [content, &version.to_le_bytes()].concat();
-    [&signed[..], &crc64::sum(&signed).to_le_bytes()].concat().into()
+    let versioned = [content, &version.to_le_bytes()].concat();
+    [&versioned[..], &crc64::sum(&versioned).to_le_bytes()].concat().into()
 }
 
 #[test]
-fn a_payload_is_judged_by_its_type_and_not_by_its_version() {
+fn decodes_by_type_regardless_of_version() {
     let text = Value::String(Bytes::from_static(b"v"));
     for version in (1..=15).chain([80, 81]) {
         assert_eq!(value(&sealed(b"\x00\x01v", version)).unwrap(), text, "{version}");
@@ -93,19 +93,19 @@ fn a_payload_is_judged_by_its_type_and_not_by_its_version() {
 }
 
 #[test]
-fn a_hash_is_refused_only_if_one_of_its_fields_expires() {
+fn rejects_hash_only_if_a_field_expires() {
     let plain = value(&sealed(b"\x04\x01\x01f\x01v", 11)).unwrap();
     let list_pack =
         |time: u8| [&b"\x0f\x0f\0\0\0\x03\0\x81f\x02\x81v\x02"[..], &[time, 1, 0xff]].concat();
     for time in [0, 9] {
-        let of_valkey = if time == 0 { -1_i64 } else { time.into() };
+        let valkey_expiry = if time == 0 { -1_i64 } else { time.into() };
         // Type 22 has different layouts in Redis and in Valkey.
         let cases = [
             (12, [&[22, 1, time][..], b"\x01f\x01v"].concat()),
             (12, [&[23][..], &list_pack(time)].concat()),
             (12, [&[24][..], &[7; 8], &[1, time], b"\x01f\x01v"].concat()),
             (12, [&[25][..], &[7; 8], &list_pack(time)].concat()),
-            (80, [&b"\x16\x01\x01f\x01v"[..], &of_valkey.to_le_bytes()].concat()),
+            (80, [&b"\x16\x01\x01f\x01v"[..], &valkey_expiry.to_le_bytes()].concat()),
         ];
         for (version, content) in cases {
             let mut reader = open(&sealed(&content, version)).unwrap();
@@ -120,7 +120,7 @@ fn a_hash_is_refused_only_if_one_of_its_fields_expires() {
 }
 
 #[test]
-fn a_stream_whose_counter_would_overflow_or_whose_parts_multiply_is_refused() {
+fn rejects_stream_overflow_and_amplification() {
     let stream = |added: u64, groups: &[u8]| {
         let mut body = vec![types::STREAM_2, 0, 0, 0, 0, 0, 0, 0, 0];
         writer::put_length(&mut body, added);
@@ -146,7 +146,7 @@ fn a_stream_whose_counter_would_overflow_or_whose_parts_multiply_is_refused() {
 }
 
 #[test]
-fn opcodes_of_later_files_are_read_by_their_dialect() {
+fn opcodes_depend_on_dialect() {
     let (redis, valkey) = (Format::of(b"REDIS0013").unwrap(), Format::of(b"VALKEY080").unwrap());
     let first = |format: Format, bytes: &'static [u8]| {
         let (record, rest) = format.record(&Bytes::from_static(bytes))?.expect("a whole record");
@@ -167,7 +167,7 @@ fn opcodes_of_later_files_are_read_by_their_dialect() {
 
 /// A decompression bomb is rejected before it allocates.
 #[test]
-fn what_grows_beyond_any_value_is_refused() {
+fn rejects_decompression_bomb() {
     // A run of zeros, with 3 bytes of input per 264 of output.
     let packed = [&b"\x00\x00"[..], &b"\xe0\xff\x00".repeat(400_000)].concat();
     let length = 1 + 264 * 400_000_u32;
@@ -183,7 +183,7 @@ fn what_grows_beyond_any_value_is_refused() {
 
 /// Redis before 2.6 wrote hashes as zipmaps, in which a value may be followed by free space.
 #[test]
-fn maps_of_old_versions_are_read() {
+fn reads_zipmaps() {
     let map = b"\x09\x11\x02\x01a\x01\x00b\x02cc\x03\x02ddd--\xff";
     let Ok(Value::Form(_, form)) = read(&Bytes::from_static(map)) else { panic!("no hash") };
     let hash = Hash::take(&form).unwrap();
@@ -192,7 +192,7 @@ fn maps_of_old_versions_are_read() {
 }
 
 #[test]
-fn a_file_is_read_item_by_item_wherever_it_is_cut() {
+fn parses_file_incrementally() {
     // The output of redis-server 7.0 for `SET k v PX …` in database 3, and a module's value.
     let id = 0x3cf9_1b9a_5c28_7401_u64;
     let file = [
@@ -206,12 +206,12 @@ fn a_file_is_read_item_by_item_wherever_it_is_cut() {
     let mut rest = Bytes::from(file);
     let mut items = Vec::new();
     while items.last() != Some(&Item::End) {
-        let (found, behind) = item(&rest).unwrap().expect("a whole item");
-        for end in 0..rest.len() - behind.len() {
-            assert_eq!(item(&rest.slice(..end)).unwrap(), None, "{end} bytes of {found:?}");
+        let (parsed, remaining) = item(&rest).unwrap().expect("a whole item");
+        for end in 0..rest.len() - remaining.len() {
+            assert_eq!(item(&rest.slice(..end)).unwrap(), None, "{end} bytes of {parsed:?}");
         }
-        items.push(found);
-        rest = behind;
+        items.push(parsed);
+        rest = remaining;
     }
     assert!(rest.is_empty());
     let value = Value::String(Bytes::from_static(b"v"));

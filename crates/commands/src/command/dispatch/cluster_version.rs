@@ -24,10 +24,10 @@ impl Parsed {
         }
     }
 
-    /// Downgrades the command to an encoding that cluster version `level` supports, if one exists.
+    /// Downgrades the command to an encoding that cluster version `version` supports, if one exists.
     #[must_use]
-    pub fn at_level(self, level: ClusterVersion) -> Self {
-        if level == ClusterVersion::FIRST { first_form(self) } else { self }
+    pub fn at_level(self, version: ClusterVersion) -> Self {
+        if version == ClusterVersion::FIRST { first_form(self) } else { self }
     }
 }
 
@@ -35,7 +35,7 @@ impl Write {
     /// Returns the cluster version that a group needs to execute the command. Slot ownership
     /// commands are opaque here, so only the ownership component knows their real requirement.
     pub fn level(&self) -> ClusterVersion {
-        let form = match self {
+        let required = match self {
             Self::Data(command) => tags::write_level(command.tag()),
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => highest(commands),
             Self::PutIfVersion { .. } | Self::FlushSlots { .. } | Self::Steward { .. } => {
@@ -48,14 +48,14 @@ impl Write {
             }
             Self::PutForm { .. } | Self::Joint { .. } => ClusterVersion::SECOND,
         };
-        form.max(version_of_keys(|visit| self.each_key(visit)))
+        required.max(version_of_keys(|visit| self.each_key(visit)))
     }
 }
 
 impl Read {
     /// Returns the cluster version that a group needs to execute the command.
     pub fn level(&self) -> ClusterVersion {
-        let form = match self {
+        let required = match self {
             Self::Data(command) => tags::read_level(command.tag()),
             Self::Answer(reply) => version_of_reply(reply),
             Self::IfLive { .. }
@@ -73,19 +73,19 @@ impl Read {
             | Self::Begin { reads: commands }
             | Self::Dated { reads: commands, .. } => highest(commands).max(ClusterVersion::SECOND),
         };
-        form.max(version_of_keys(|visit| self.each_key(visit)))
+        required.max(version_of_keys(|visit| self.each_key(visit)))
     }
 }
 
 /// Returns the cluster version that the keys require. Version 1 has only database 0.
 fn version_of_keys<'a>(each_key: impl FnOnce(&mut dyn FnMut(&'a Bytes))) -> ClusterVersion {
-    let mut level = ClusterVersion::FIRST;
+    let mut version = ClusterVersion::FIRST;
     each_key(&mut |key| {
         if split_key(key).0 > 0 {
-            level = ClusterVersion::SECOND;
+            version = ClusterVersion::SECOND;
         }
     });
-    level
+    version
 }
 
 fn highest(commands: &[Parsed]) -> ClusterVersion {
@@ -93,10 +93,10 @@ fn highest(commands: &[Parsed]) -> ClusterVersion {
 }
 
 fn version_of_reply(reply: &Reply) -> ClusterVersion {
-    let of_pairs = |pairs: &[(Reply, Reply)]| {
-        let each =
+    let pairs_version = |pairs: &[(Reply, Reply)]| {
+        let versions =
             pairs.iter().map(|(key, value)| version_of_reply(key).max(version_of_reply(value)));
-        each.max().unwrap_or_default()
+        versions.max().unwrap_or_default()
     };
     match reply {
         Reply::Ok
@@ -111,8 +111,10 @@ fn version_of_reply(reply: &Reply) -> ClusterVersion {
         Reply::Array(items) | Reply::Set(items) => {
             items.iter().map(version_of_reply).max().unwrap_or_default()
         }
-        Reply::Map(pairs) => of_pairs(pairs),
-        Reply::Pairs(pairs) | Reply::Keyed(pairs) => of_pairs(pairs).max(ClusterVersion::SECOND),
+        Reply::Map(pairs) => pairs_version(pairs),
+        Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
+            pairs_version(pairs).max(ClusterVersion::SECOND)
+        }
         Reply::Double(_) | Reply::Decimal(_) | Reply::Boolean(_) | Reply::BigNumber(_) => {
             ClusterVersion::SECOND
         }
@@ -129,8 +131,8 @@ fn first_form(command: Parsed) -> Parsed {
     if let Parsed::Read(Read::IfKind { key, kind: Kind::String, live, absent }) = command {
         return Parsed::Read(Read::IfLive { key, live, absent });
     }
-    if let Some(asked @ ObjectUse { key, .. }) = command.data() {
-        let (key, live) = (key.clone(), asked.answer(None));
+    if let Some(object_use @ ObjectUse { key, .. }) = command.data() {
+        let (key, live) = (key.clone(), object_use.answer(None));
         return Parsed::Read(Read::IfLive { key, live, absent: Reply::Nil });
     }
     if let Some(RefusedLcs { refusal, .. }) = command.data() {
@@ -159,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_on_strings_need_the_first_level_and_others_the_next() {
+    fn strings_need_version_1_and_hashes_version_2() {
         for line in ["SET k v", "GET k", "DEL k", "SCAN 0", "SCAN 0 MATCH a* COUNT 5", "TYPE k"] {
             assert_eq!(parsed(line).level(), ClusterVersion::FIRST, "{line}");
             assert_eq!(parsed(line).at_level(ClusterVersion::FIRST), parsed(line), "{line}");
@@ -174,14 +176,14 @@ mod tests {
     }
 
     #[test]
-    fn other_databases_need_the_next_level() {
+    fn other_databases_need_version_2() {
         let words = [&b"SET"[..], b"k", b"v"].map(Bytes::from_static);
         let set = |database| parse_in(database, &words, 0).unwrap().level();
         assert_eq!((set(0), set(1)), (ClusterVersion::FIRST, ClusterVersion::SECOND));
     }
 
     #[test]
-    fn a_transaction_needs_what_its_commands_need() {
+    fn transaction_needs_highest_command_version() {
         let exec = |lines: &[&str]| {
             let commands = lines.iter().map(|line| parsed(line)).collect();
             Write::Exec { watched: Vec::new(), commands }.level()
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_the_first_level_has_keep_the_form_that_it_knows() {
+    fn downgrades_to_version_1_encoding() {
         let cases = [
             ("SCAN 0 TYPE string", "SCAN 0"),
             ("SCAN 7 COUNT 5 TYPE hash", "SCAN 7 COUNT 5 TYPE nosuch"),

@@ -28,10 +28,10 @@ impl Write {
     fn dispatch(&self, state: &mut dyn AccessMut) -> Reply {
         match self {
             Self::Data(command) => {
-                let told = state.told();
+                let event_count = state.told();
                 command.execute(state).unwrap_or_else(|error| {
                     // A failed command emits no keyspace notifications.
-                    state.take_back(told);
+                    state.take_back(event_count);
                     error
                 })
             }
@@ -167,23 +167,23 @@ fn run(state: &mut dyn AccessMut, commands: &[Parsed]) -> Reply {
 }
 
 fn values(state: &dyn Access, keys: &[Bytes]) -> Result<Values, Reply> {
-    let carried = |key: &Bytes| {
+    let export = |key: &Bytes| {
         let Some(record) = state.look_up(key) else { return Ok(None) };
         state.meter().hold(logical_bytes(&record.value))?;
         Ok(Some(TransferredValue::of(&record)))
     };
-    keys.iter().map(carried).collect::<Result<_, _>>().map(Values)
+    keys.iter().map(export).collect::<Result<_, _>>().map(Values)
 }
 
 fn put_if_version(state: &mut dyn AccessMut, key: &[u8], value: &Bytes, version: u64) -> Reply {
-    let found = live_version(state, key);
-    let done = found == version;
-    if done {
+    let current = live_version(state, key);
+    let matches = current == version;
+    if matches {
         state.put(key, value.clone(), None);
         state.tell(EventClass::String, "set", key);
     }
-    let version = if done { state.version(key) } else { found };
-    Reply::Array(vec![Reply::Integer(i64::from(done)), number(version)])
+    let version = if matches { state.version(key) } else { current };
+    Reply::Array(vec![Reply::Integer(i64::from(matches)), number(version)])
 }
 
 fn put_form(
@@ -199,19 +199,19 @@ fn put_form(
     };
     // Append a later part of a large collection to the parts already stored.
     if before > 0 {
-        let Some(own) = state.get(key) else {
+        let Some(stored) = state.get(key) else {
             return error::fixed("ERR a part of a collection that is not there");
         };
-        let whole = |part: Value| own.value.with_part(&part, before as usize);
+        let whole = |part: Value| stored.value.with_part(&part, before as usize);
         value = match value.map(whole) {
             Ok(Some(whole)) => whole,
             Ok(None) => return error::fixed(error::WRONG_TYPE),
-            Err(bad) => Err(bad),
+            Err(error) => Err(error),
         };
     }
     let value = match value {
         Ok(value) => value,
-        Err(bad) => return error::made(&[b"ERR ", bad.to_string().as_bytes()]),
+        Err(error) => return error::made(&[b"ERR ", error.to_string().as_bytes()]),
     };
     state.put_value(key, value, Some(LogTime(expires)).filter(|at| at.0 > 0));
     Reply::Ok

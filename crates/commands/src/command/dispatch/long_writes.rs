@@ -30,13 +30,13 @@ impl Write {
     /// Estimates the bytes of values that the write processes, given each key's size by `weight`.
     /// Returns `usize::MAX` for a long write without keys, which processes the whole keyspace.
     pub fn effort(&self, weight: &mut dyn FnMut(&Bytes) -> usize) -> usize {
-        let mut sum = 0usize;
+        let mut total = 0usize;
         match self {
             Self::Data(command) if command.is_long() => {
                 let mut has_keys = false;
                 command.each_key(&mut |key| {
                     has_keys = true;
-                    sum = sum.saturating_add(weight(key));
+                    total = total.saturating_add(weight(key));
                 });
                 if !has_keys {
                     return usize::MAX;
@@ -46,12 +46,12 @@ impl Write {
             Self::Exec { commands, .. } | Self::Transaction { commands, .. } => {
                 for command in commands {
                     match command {
-                        Parsed::Write(write) => sum = sum.saturating_add(write.effort(weight)),
+                        Parsed::Write(write) => total = total.saturating_add(write.effort(weight)),
                         Parsed::Read(read) if read.long_from() < usize::MAX => {
                             let mut bytes = 0usize;
                             read.each_key(&mut |key| bytes = bytes.saturating_add(weight(key)));
                             let is_long = bytes >= read.long_from();
-                            sum = if is_long { usize::MAX } else { sum.saturating_add(bytes) };
+                            total = if is_long { usize::MAX } else { total.saturating_add(bytes) };
                         }
                         Parsed::Read(read) if read.cost() == Cost::Long => return usize::MAX,
                         Parsed::Read(_) => {}
@@ -70,6 +70,6 @@ impl Write {
             },
             _ => {}
         }
-        sum
+        total
     }
 }

@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_cannot_write_a_value_goes_through() {
+    fn detects_delete_only_commands() {
         for line in [
             "DEL a b",
             "UNLINK a",
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_goes_through_if_all_of_it_deletes_or_reads() {
+    fn detects_delete_only_transactions() {
         let exec = |lines: &[&str]| {
             let commands = lines.iter().map(|line| parsed(line)).collect();
             Write::Exec { watched: Vec::new(), commands }.only_frees(NOW)

@@ -42,19 +42,19 @@ impl<'a> Args<'a> {
         self.random
     }
 
-    /// Returns the argument at `place`, which must exist.
-    pub(crate) fn at(&self, place: usize) -> Bytes {
-        self.words[place].clone()
+    /// Returns the argument at `index`, which must exist.
+    pub(crate) fn at(&self, index: usize) -> Bytes {
+        self.words[index].clone()
     }
 
-    /// Returns the arguments from `place` on.
-    pub(crate) fn from(&self, place: usize) -> Vec<Bytes> {
-        self.words[place..].to_vec()
+    /// Returns the arguments from `index` on.
+    pub(crate) fn from(&self, index: usize) -> Vec<Bytes> {
+        self.words[index..].to_vec()
     }
 
-    /// Parses the argument at `place` as an integer.
-    pub(crate) fn integer(&self, place: usize) -> Result<i64, Reply> {
-        integer(&self.words[place])
+    /// Parses the argument at `index` as an integer.
+    pub(crate) fn integer(&self, index: usize) -> Result<i64, Reply> {
+        integer(&self.words[index])
     }
 }
 

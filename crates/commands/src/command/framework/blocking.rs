@@ -6,7 +6,7 @@
 //! not block: it is the ordinary command that the parser of its table entry returns.
 //!
 //! # Adding a blocking command
-//! Call `Entry::waits` on its entry, and implement
+//! Call `Entry::blocks` on its entry, and implement
 //! [`WriteCommand::ready`](crate::command::WriteCommand::ready) for its attempts. A read-only
 //! command is executed immediately. If it finds nothing,
 //! [`ReadCommand::awaited_from_now`](crate::command::ReadCommand::awaited_from_now) returns the

@@ -36,9 +36,9 @@ pub struct Entry {
     categories: &'static [Category],
     pub(crate) syntax: &'static str,
     pub(crate) parser: Option<Parser>,
-    pub(crate) waits: Option<BlockingParser>,
-    pub(crate) form: Option<CommandEncoding>,
-    pub(crate) other_form: Option<CommandEncoding>,
+    pub(crate) blocking_parser: Option<BlockingParser>,
+    pub(crate) encoding: Option<CommandEncoding>,
+    pub(crate) other_encoding: Option<CommandEncoding>,
 }
 
 impl Entry {
@@ -63,9 +63,9 @@ impl Entry {
             categories: &[],
             syntax: "",
             parser: None,
-            waits: None,
-            form: None,
-            other_form: None,
+            blocking_parser: None,
+            encoding: None,
+            other_encoding: None,
         }
     }
 
@@ -96,18 +96,18 @@ impl Entry {
 
     /// Sets a parser and registers `C` as its command type. The parser may also return commands
     /// that other entries register.
-    pub(crate) const fn runs<C: Declared>(self, parser: Parser) -> Self {
-        Self { parser: Some(parser), form: Some(C::FORM), ..self }
+    pub(crate) const fn parses_to<C: Declared>(self, parser: Parser) -> Self {
+        Self { parser: Some(parser), encoding: Some(C::ENCODING), ..self }
     }
 
-    /// Makes the command block as specified by `waits`, except inside transactions and scripts.
-    pub(crate) const fn waits(self, waits: BlockingParser) -> Self {
-        Self { waits: Some(waits), ..self }
+    /// Makes the command block as specified by `parser`, except inside transactions and scripts.
+    pub(crate) const fn blocks(self, parser: BlockingParser) -> Self {
+        Self { blocking_parser: Some(parser), ..self }
     }
 
     /// Registers `C` as a second command type of this entry.
-    pub(crate) const fn or<C: Declared>(self) -> Self {
-        Self { other_form: Some(C::FORM), ..self }
+    pub(crate) const fn also<C: Declared>(self) -> Self {
+        Self { other_encoding: Some(C::ENCODING), ..self }
     }
 
     pub(crate) const fn subcommands(self, subcommands: &'static [Entry]) -> Self {
@@ -124,8 +124,8 @@ impl Entry {
 
     /// Returns whether the arity allows this many arguments, including the name.
     pub const fn accepts(&self, arguments: usize) -> bool {
-        let wanted = self.arity.unsigned_abs() as usize;
-        if self.arity < 0 { arguments >= wanted } else { arguments == wanted }
+        let expected = self.arity.unsigned_abs() as usize;
+        if self.arity < 0 { arguments >= expected } else { arguments == expected }
     }
 
     /// Returns whether the command has `flag`.
@@ -180,25 +180,25 @@ impl Entry {
         });
         let Some((first, last, step)) = ranges.next() else { return (0, 0, 0) };
         // A negative position counts from the end, so it lies beyond every positive one.
-        let last =
-            ranges.fold(
-                last,
-                |one, (_, other, _)| {
-                    if one < 0 || other < 0 { one.min(other) } else { one.max(other) }
-                },
-            );
+        let last = ranges.fold(last, |last_so_far, (_, next_last, _)| {
+            if last_so_far < 0 || next_last < 0 {
+                last_so_far.min(next_last)
+            } else {
+                last_so_far.max(next_last)
+            }
+        });
         (first, last, step)
     }
 
     /// Returns the subcommand called `name`, ignoring case.
     pub fn subcommand(&'static self, name: &[u8]) -> Option<&'static Self> {
-        self.subcommand_place(name).map(|place| &self.subcommands[place])
+        self.subcommand_place(name).map(|position| &self.subcommands[position])
     }
 
     pub(crate) fn subcommand_place(&self, name: &[u8]) -> Option<usize> {
-        let own = self.name.len() + 1;
-        let mut subs = self.subcommands.iter();
-        subs.position(|sub| sub.name.as_bytes()[own..].eq_ignore_ascii_case(name))
+        let prefix_len = self.name.len() + 1;
+        let mut subcommands = self.subcommands.iter();
+        subcommands.position(|sub| sub.name.as_bytes()[prefix_len..].eq_ignore_ascii_case(name))
     }
 }
 
@@ -310,8 +310,8 @@ impl KeySpec {
             }
             Find::Unknown => return None,
             Find::Option { word, from, others } => {
-                let place = after_each(args, word, from, others).last()?;
-                (place, place, 1)
+                let position = after_each(args, word, from, others).last()?;
+                (position, position, 1)
             }
         };
         Some((first, last.min(args.len() - 1), step))

@@ -173,9 +173,9 @@ pub fn unknown(args: &[Bytes]) -> Reply {
         if rest.len() >= SHOWN_MAX {
             break;
         }
-        let room = SHOWN_MAX - rest.len();
+        let bytes_max = SHOWN_MAX - rest.len();
         rest.push(b'\'');
-        rest.extend_from_slice(shown(arg, room));
+        rest.extend_from_slice(shown(arg, bytes_max));
         rest.extend_from_slice(b"' ");
     }
     made(&[b"ERR unknown command '", name, b"', with args beginning with: ", &rest])
@@ -184,8 +184,8 @@ pub fn unknown(args: &[Bytes]) -> Reply {
 /// The most bytes of client input that an error echoes.
 const SHOWN_MAX: usize = 128;
 
-/// Truncates `text` to `room` bytes, and at the first NUL byte as C's `printf` does.
-pub(crate) fn shown(text: &[u8], room: usize) -> &[u8] {
-    let front = &text[..text.len().min(room)];
-    &front[..front.iter().position(|&byte| byte == 0).unwrap_or(front.len())]
+/// Truncates `text` to `bytes_max` bytes, and at the first NUL byte as C's `printf` does.
+pub(crate) fn shown(text: &[u8], bytes_max: usize) -> &[u8] {
+    let prefix = &text[..text.len().min(bytes_max)];
+    &prefix[..prefix.iter().position(|&byte| byte == 0).unwrap_or(prefix.len())]
 }

@@ -1,7 +1,7 @@
 //! Command flags, ACL categories and documentation groups.
 
 /// Defines an enum whose variants have client-visible names.
-macro_rules! words {
+macro_rules! named_enum {
     ($(#[$doc:meta])* $type:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal,)* }) => {
         $(#[$doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ macro_rules! words {
     };
 }
 
-words! {
+named_enum! {
     /// A Redis command flag.
     Flag {
         /// May modify data.
@@ -65,7 +65,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     /// An ACL category.
     Category {
         /// Commands on keys of any type.
@@ -113,7 +113,7 @@ words! {
     }
 }
 
-words! {
+named_enum! {
     /// A documentation group, as reported by COMMAND DOCS.
     Group {
         /// Strings and numbers.

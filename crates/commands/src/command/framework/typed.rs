@@ -63,9 +63,9 @@ pub(crate) fn bulk(element: &Blob) -> Reply {
 /// Downcasts a value to the collection type `C`. A corrupt value is reported to the state, and
 /// reads as empty.
 pub(crate) fn typed<C: Typed>(state: &dyn Access, value: &Value) -> Result<C, Reply> {
-    let found = value.typed::<C>().ok_or_else(|| error::fixed(error::WRONG_TYPE))?;
-    Ok(found.unwrap_or_else(|damage| {
-        state.is_damaged(damage);
+    let decoded = value.typed::<C>().ok_or_else(|| error::fixed(error::WRONG_TYPE))?;
+    Ok(decoded.unwrap_or_else(|error| {
+        state.is_damaged(error);
         C::default()
     }))
 }
@@ -109,16 +109,16 @@ pub(crate) fn store<C: Typed>(
     Ok(())
 }
 
-/// Applies `change` to the collection at `key`, or to an empty one if the key is absent. `change`
+/// Applies `update` to the collection at `key`, or to an empty one if the key is absent. `update`
 /// returns its result and whether it modified the collection.
 ///
 /// A large collection is modified in place, since a copy would cost more than most updates.
-/// `change` may therefore replace elements but must not reduce their number, and must not fail
+/// `update` may therefore replace elements but must not reduce their number, and must not fail
 /// after a modification.
 pub(crate) fn extend<C: Typed, T>(
     state: &mut dyn AccessMut,
     key: &[u8],
-    change: impl FnOnce(&mut C) -> Result<(T, bool), Reply>,
+    update: impl FnOnce(&mut C) -> Result<(T, bool), Reply>,
 ) -> Result<T, Reply> {
     let (value, expires) = match state.borrow(key) {
         Some(Record { value: Value::Held(shared), expires, .. })
@@ -126,15 +126,15 @@ pub(crate) fn extend<C: Typed, T>(
             if shared.kind() == C::KIND && shared.bytes() <= C::BYTES_MAX / 2 =>
         {
             let is_shared = Arc::strong_count(&shared) > 1;
-            let mut whole = if is_shared { shared.copied() } else { shared };
-            let own = Arc::get_mut(&mut whole).and_then(|own| (own as &mut dyn Any).downcast_mut());
-            let Some(own) = own else { unreachable!("the collection is unshared and has the expected type") };
-            let result = change(own);
+            let mut owned = if is_shared { shared.copied() } else { shared };
+            let collection = Arc::get_mut(&mut owned).and_then(|collection| (collection as &mut dyn Any).downcast_mut());
+            let Some(collection) = collection else { unreachable!("the collection is unshared and has the expected type") };
+            let result = update(collection);
             match &result {
-                Ok((_, true)) => state.put_value(key, Value::Held(whole), expires),
-                _ => state.give_back(key, Value::Held(whole)),
+                Ok((_, true)) => state.put_value(key, Value::Held(owned), expires),
+                _ => state.give_back(key, Value::Held(owned)),
             }
-            return result.map(|(answer, _)| answer);
+            return result.map(|(output, _)| output);
         }
         Some(Record { value, expires, .. }) => {
             state.give_back(key, value.clone());
@@ -143,11 +143,11 @@ pub(crate) fn extend<C: Typed, T>(
         None => (C::default(), None),
     };
     let mut value: C = value;
-    let (answer, has_changed) = change(&mut value)?;
+    let (output, has_changed) = update(&mut value)?;
     if has_changed {
         grown(state, key, &value, expires)?;
     }
-    Ok(answer)
+    Ok(output)
 }
 
 /// Fails if a collection exceeds its size limit.

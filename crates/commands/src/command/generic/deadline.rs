@@ -130,7 +130,7 @@ impl<'a> ExpiryOptions<'a> {
         option: ExpiryOption,
         rest: &mut std::slice::Iter<'a, Bytes>,
     ) -> Result<(), Reply> {
-        if self.option.is_some_and(|before| before != option) {
+        if self.option.is_some_and(|previous| previous != option) {
             return Err(error::fixed(error::SYNTAX));
         }
         if let ExpiryOption::Time { .. } = option {

@@ -22,7 +22,7 @@ const DUMP: Entry = Entry::new("dump", 2, Group::Generic, "2.6.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key")
-    .runs::<Dump>(|args| Ok(Dump { key: args.at(1) }.into()))
+    .parses_to::<Dump>(|args| Ok(Dump { key: args.at(1) }.into()))
     .doc(
         "O(N) in the length of the value",
         "Serialises a key's value in the format that RESTORE accepts.",
@@ -38,8 +38,8 @@ impl ReadCommand for Dump {
         let Some(record) = state.look_up(&self.key) else { return Ok(Reply::Nil) };
         state.meter().hold(logical_bytes(&record.value))?;
         Ok(rdb::dump(&record.value).map_or_else(
-            |damage| {
-                state.is_damaged(damage);
+            |error| {
+                state.is_damaged(error);
                 Reply::Nil
             },
             Reply::Bulk,
@@ -56,7 +56,7 @@ const RESTORE: Entry = Entry::new("restore", -4, Group::Generic, "2.6.0")
     .categories(&[Category::Keyspace, Category::Dangerous])
     .keys(&[KeySpec::new("OW update", 1, 0, 1)])
     .syntax("key ttl# serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds#] [FREQ frequency#]")
-    .runs::<Restore>(restore)
+    .parses_to::<Restore>(restore)
     .doc(
         "O(N) in the length of the value",
         "Creates a key from a DUMP payload of Kontiki, Redis up to 8.8, or Valkey.",
@@ -81,23 +81,23 @@ command! {
 fn restore(args: &Args<'_>) -> Result<Parsed, Reply> {
     let (mut replaces, mut is_absolute, mut idle, mut frequency) = (false, false, None, None);
     let mut rest = &args[4..];
-    while let Some((option, others)) = rest.split_first() {
-        rest = match others {
+    while let Some((option, tail)) = rest.split_first() {
+        rest = match tail {
             _ if is(option, "REPLACE") => {
                 replaces = true;
-                others
+                tail
             }
             _ if is(option, "ABSTTL") => {
                 is_absolute = true;
-                others
+                tail
             }
-            [seconds, others @ ..] if is(option, "IDLETIME") && frequency.is_none() => {
+            [seconds, tail @ ..] if is(option, "IDLETIME") && frequency.is_none() => {
                 idle = Some(bounded(seconds, i64::MAX, error::IDLE_TIME)?);
-                others
+                tail
             }
-            [number, others @ ..] if is(option, "FREQ") && idle.is_none() => {
+            [number, tail @ ..] if is(option, "FREQ") && idle.is_none() => {
                 frequency = Some(bounded(number, 255, error::FREQUENCY)?);
-                others
+                tail
             }
             _ => return Err(error::fixed(error::SYNTAX)),
         };
@@ -112,7 +112,7 @@ fn restore(args: &Args<'_>) -> Result<Parsed, Reply> {
             let (kind, form) = (value.kind(), value.to_bytes());
             Ok(Restore { key, kind, form, ends, replaces }.into())
         }
-        Err(refusal) if replaces => Err(refusal),
+        Err(error) if replaces => Err(error),
         // Redis checks the key first.
         Err(absent) => {
             Ok(Parsed::Read(Read::IfLive { key, live: error::fixed(error::BUSY_KEY), absent }))
@@ -121,9 +121,9 @@ fn restore(args: &Args<'_>) -> Result<Parsed, Reply> {
 }
 
 /// Parses an integer in `0..=max`.
-fn bounded(argument: &Bytes, max: i64, refusal: &'static str) -> Result<i64, Reply> {
+fn bounded(argument: &Bytes, max: i64, message: &'static str) -> Result<i64, Reply> {
     let number = integer(argument)?;
-    if (0..=max).contains(&number) { Ok(number) } else { Err(error::fixed(refusal)) }
+    if (0..=max).contains(&number) { Ok(number) } else { Err(error::fixed(message)) }
 }
 
 /// Decodes the value in a DUMP payload.
@@ -131,8 +131,8 @@ fn value(payload: &Bytes) -> Result<Value, Reply> {
     let mut reader = rdb::open(payload).ok_or_else(|| error::fixed(error::PAYLOAD))?;
     let value = match reader.payload() {
         Ok(Decoded::Value(value)) => value,
-        Ok(Decoded::Unsupported(what)) => {
-            let reason = format!(": Kontiki cannot store {what}");
+        Ok(Decoded::Unsupported(unsupported)) => {
+            let reason = format!(": Kontiki cannot store {unsupported}");
             return Err(error::made(&[error::BAD_DATA.as_bytes(), reason.as_bytes()]));
         }
         Ok(Decoded::Empty) | Err(_) => return Err(error::fixed(error::BAD_DATA)),

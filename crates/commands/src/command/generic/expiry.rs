@@ -21,7 +21,7 @@ const EXPIRE: Entry = Entry::new("expire", -3, Group::Generic, "1.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key seconds [condition:NX|XX|GT|LT]")
-    .runs::<Expire>(|args| expire(args, true, false, "expire"))
+    .parses_to::<Expire>(|args| expire(args, true, false, "expire"))
     .doc("O(1)", "Sets a key's TTL in seconds.");
 
 const EXPIREAT: Entry = Entry::new("expireat", -3, Group::Generic, "1.2.0")
@@ -29,7 +29,7 @@ const EXPIREAT: Entry = Entry::new("expireat", -3, Group::Generic, "1.2.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key unix-time-seconds [condition:NX|XX|GT|LT]")
-    .runs::<Expire>(|args| expire(args, true, true, "expireat"))
+    .parses_to::<Expire>(|args| expire(args, true, true, "expireat"))
     .doc("O(1)", "Sets a key to expire at a Unix time in seconds.");
 
 const PEXPIRE: Entry = Entry::new("pexpire", -3, Group::Generic, "2.6.0")
@@ -37,7 +37,7 @@ const PEXPIRE: Entry = Entry::new("pexpire", -3, Group::Generic, "2.6.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key milliseconds [condition:NX|XX|GT|LT]")
-    .runs::<Expire>(|args| expire(args, false, false, "pexpire"))
+    .parses_to::<Expire>(|args| expire(args, false, false, "pexpire"))
     .doc("O(1)", "Sets a key's TTL in milliseconds.");
 
 const PEXPIREAT: Entry = Entry::new("pexpireat", -3, Group::Generic, "2.6.0")
@@ -45,7 +45,7 @@ const PEXPIREAT: Entry = Entry::new("pexpireat", -3, Group::Generic, "2.6.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key unix-time-milliseconds [condition:NX|XX|GT|LT]")
-    .runs::<Expire>(|args| expire(args, false, true, "pexpireat"))
+    .parses_to::<Expire>(|args| expire(args, false, true, "pexpireat"))
     .doc("O(1)", "Sets a key to expire at a Unix time in milliseconds.");
 
 command! {
@@ -88,12 +88,12 @@ impl WriteCommand for Expire {
         let Self { key, deadline, condition } = self;
         let Some(record) = state.get(key) else { return Ok(Reply::Integer(0)) };
         let at = deadline.millis(state);
-        let before = record.expires.map(signed);
-        let refused = condition.if_none && before.is_some()
-            || condition.if_some && before.is_none()
-            || condition.if_later && before.is_none_or(|before| at <= before)
-            || condition.if_earlier && before.is_some_and(|before| at >= before);
-        if refused {
+        let current = record.expires.map(signed);
+        let is_rejected = condition.if_none && current.is_some()
+            || condition.if_some && current.is_none()
+            || condition.if_later && current.is_none_or(|current| at <= current)
+            || condition.if_earlier && current.is_some_and(|current| at >= current);
+        if is_rejected {
             return Ok(Reply::Integer(0));
         }
         end(state, key, *deadline);
@@ -161,7 +161,7 @@ const PERSIST: Entry = Entry::new("persist", 2, Group::Generic, "2.2.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key")
-    .runs::<Persist>(|args| Ok(Persist { key: args.at(1) }.into()))
+    .parses_to::<Persist>(|args| Ok(Persist { key: args.at(1) }.into()))
     .doc("O(1)", "Removes a key's TTL.");
 
 command! {
@@ -171,12 +171,12 @@ command! {
 
 impl WriteCommand for Persist {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let had = state.get(&self.key).is_some_and(|record| record.expires.is_some());
-        if had {
+        let had_expiry = state.get(&self.key).is_some_and(|record| record.expires.is_some());
+        if had_expiry {
             state.set_expiry(&self.key, None);
             state.tell(EventClass::Generic, "persist", &self.key);
         }
-        Ok(Reply::Integer(i64::from(had)))
+        Ok(Reply::Integer(i64::from(had_expiry)))
     }
 }
 
@@ -185,7 +185,7 @@ const EXPIRETIME: Entry = Entry::new("expiretime", 2, Group::Generic, "7.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key")
-    .runs::<Ttl>(|args| ttl(args, TimeUnit::Seconds, true))
+    .parses_to::<Ttl>(|args| ttl(args, TimeUnit::Seconds, true))
     .doc("O(1)", "Returns a key's expiry as a Unix time in seconds.");
 
 const PEXPIRETIME: Entry = Entry::new("pexpiretime", 2, Group::Generic, "7.0.0")
@@ -193,7 +193,7 @@ const PEXPIRETIME: Entry = Entry::new("pexpiretime", 2, Group::Generic, "7.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key")
-    .runs::<Ttl>(|args| ttl(args, TimeUnit::Milliseconds, true))
+    .parses_to::<Ttl>(|args| ttl(args, TimeUnit::Milliseconds, true))
     .doc("O(1)", "Returns a key's expiry as a Unix time in milliseconds.");
 
 const PTTL: Entry = Entry::new("pttl", 2, Group::Generic, "2.6.0")
@@ -202,7 +202,7 @@ const PTTL: Entry = Entry::new("pttl", 2, Group::Generic, "2.6.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key")
-    .runs::<Ttl>(|args| ttl(args, TimeUnit::Milliseconds, false))
+    .parses_to::<Ttl>(|args| ttl(args, TimeUnit::Milliseconds, false))
     .doc("O(1)", "Returns a key's remaining TTL in milliseconds.");
 
 const TTL: Entry = Entry::new("ttl", 2, Group::Generic, "1.0.0")
@@ -211,7 +211,7 @@ const TTL: Entry = Entry::new("ttl", 2, Group::Generic, "1.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key")
-    .runs::<Ttl>(|args| ttl(args, TimeUnit::Seconds, false))
+    .parses_to::<Ttl>(|args| ttl(args, TimeUnit::Seconds, false))
     .doc("O(1)", "Returns a key's remaining TTL in seconds.");
 
 command! {

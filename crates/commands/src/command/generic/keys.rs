@@ -23,7 +23,7 @@ const COPY: Entry = Entry::new("copy", -3, Group::Generic, "6.2.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RO access", 1, 0, 1), KeySpec::new("OW update", 2, 0, 1)])
     .syntax("source destination [DB destination-db] [REPLACE]")
-    .runs::<Copy>(copy)
+    .parses_to::<Copy>(copy)
     .doc("O(N) in the length of the value", "Copies a key's value and TTL to another key.");
 
 command! {
@@ -92,7 +92,7 @@ const MOVE: Entry = Entry::new("move", 3, Group::Generic, "1.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key db")
-    .runs::<Move>(|args| {
+    .parses_to::<Move>(|args| {
         let to = in_other(&args[1], crate::command::framework::args::database(&args[2])?);
         if args[1] == to {
             return fail(error::SAME_OBJECT);
@@ -126,7 +126,7 @@ const DEL: Entry = Entry::new("del", -2, Group::Generic, "1.0.0")
     .keys(&[KeySpec::new("RM delete", 1, -1, 1)])
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .syntax("key...")
-    .runs::<Del>(|args| Ok(Del { keys: args.from(1) }.into()))
+    .parses_to::<Del>(|args| Ok(Del { keys: args.from(1) }.into()))
     .doc("O(N) in the number of keys", "Deletes keys.");
 
 const UNLINK: Entry = Entry::new("unlink", -2, Group::Generic, "4.0.0")
@@ -135,7 +135,7 @@ const UNLINK: Entry = Entry::new("unlink", -2, Group::Generic, "4.0.0")
     .keys(&[KeySpec::new("RM delete", 1, -1, 1)])
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .syntax("key...")
-    .runs::<Del>(|args| Ok(Del { keys: args.from(1) }.into()))
+    .parses_to::<Del>(|args| Ok(Del { keys: args.from(1) }.into()))
     .doc("O(N) in the number of keys", "Deletes keys. Equivalent to DEL.");
 
 command! {
@@ -167,7 +167,7 @@ const EXISTS: Entry = Entry::new("exists", -2, Group::Generic, "1.0.0")
     .keys(&[KeySpec::new("RO", 1, -1, 1)])
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .syntax("key...")
-    .runs::<Exists>(|args| Ok(Exists { keys: args.from(1) }.into()))
+    .parses_to::<Exists>(|args| Ok(Exists { keys: args.from(1) }.into()))
     .doc("O(N) in the number of keys", "Counts how many of the given keys exist.");
 
 const TOUCH: Entry = Entry::new("touch", -2, Group::Generic, "3.2.1")
@@ -176,7 +176,7 @@ const TOUCH: Entry = Entry::new("touch", -2, Group::Generic, "3.2.1")
     .keys(&[KeySpec::new("RO", 1, -1, 1)])
     .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
     .syntax("key...")
-    .runs::<Exists>(|args| Ok(Exists { keys: args.from(1) }.into()))
+    .parses_to::<Exists>(|args| Ok(Exists { keys: args.from(1) }.into()))
     .doc(
         "O(N) in the number of keys",
         "Counts how many of the given keys exist, and records an access to each.",
@@ -206,7 +206,7 @@ const TYPE: Entry = Entry::new("type", 2, Group::Generic, "1.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key")
-    .runs::<Type>(|args| Ok(Type { key: args.at(1) }.into()))
+    .parses_to::<Type>(|args| Ok(Type { key: args.at(1) }.into()))
     .doc("O(1)", "Returns the type of a key's value.");
 
 command! {
@@ -231,7 +231,9 @@ const RENAME: Entry = Entry::new("rename", 3, Group::Generic, "1.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("OW update", 2, 0, 1)])
     .syntax("key newkey")
-    .runs::<Rename>(|args| Ok(Rename { from: args.at(1), to: args.at(2), if_absent: false }.into()))
+    .parses_to::<Rename>(|args| {
+        Ok(Rename { from: args.at(1), to: args.at(2), if_absent: false }.into())
+    })
     .doc("O(1)", "Renames a key, overwriting the destination.");
 
 const RENAMENX: Entry = Entry::new("renamenx", 3, Group::Generic, "1.0.0")
@@ -239,7 +241,9 @@ const RENAMENX: Entry = Entry::new("renamenx", 3, Group::Generic, "1.0.0")
     .categories(&[Category::Keyspace])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("OW insert", 2, 0, 1)])
     .syntax("key newkey")
-    .runs::<Rename>(|args| Ok(Rename { from: args.at(1), to: args.at(2), if_absent: true }.into()))
+    .parses_to::<Rename>(|args| {
+        Ok(Rename { from: args.at(1), to: args.at(2), if_absent: true }.into())
+    })
     .doc("O(1)", "Renames a key if the destination does not exist.");
 
 command! {
@@ -283,8 +287,8 @@ const OBJECT: Entry = Entry::new("object", -2, Group::Generic, "2.2.3")
             .keys(&[KeySpec::new("RO", 2, 0, 1)])
             .tips(&["nondeterministic_output"])
             .syntax("key")
-            .runs::<ObjectEncoding>(|args| Ok(ObjectEncoding { key: args.at(2) }.into()))
-            .or::<EncodingBy>()
+            .parses_to::<ObjectEncoding>(|args| Ok(ObjectEncoding { key: args.at(2) }.into()))
+            .also::<EncodingBy>()
             .doc("O(1)", "Returns the encoding that Redis would use for a value."),
         Entry::new("object|freq", 3, Group::Generic, "4.0.0")
             .flags(&[Flag::Readonly])
@@ -292,7 +296,7 @@ const OBJECT: Entry = Entry::new("object", -2, Group::Generic, "2.2.3")
             .keys(&[KeySpec::new("RO", 2, 0, 1)])
             .tips(&["nondeterministic_output"])
             .syntax("key")
-            .runs::<ObjectUse>(|args| object_use(args, true))
+            .parses_to::<ObjectUse>(|args| object_use(args, true))
             .doc("O(1)", "Returns a key's LFU counter. Requires an LFU `maxmemory-policy`."),
         Entry::new("object|help", 2, Group::Generic, "6.2.0")
             .flags(&[Flag::Loading, Flag::Stale])
@@ -304,7 +308,7 @@ const OBJECT: Entry = Entry::new("object", -2, Group::Generic, "2.2.3")
             .keys(&[KeySpec::new("RO", 2, 0, 1)])
             .tips(&["nondeterministic_output"])
             .syntax("key")
-            .runs::<ObjectUse>(|args| object_use(args, false))
+            .parses_to::<ObjectUse>(|args| object_use(args, false))
             .doc(
                 "O(1)",
                 "Returns a key's idle time in seconds under an LRU `maxmemory-policy`, and 0 \
@@ -360,8 +364,8 @@ fn encoding(state: &dyn Access, key: &[u8], limits: &FormLimits) -> Reply {
             Value::Held(collection) => collection.encoding(limits),
             Value::Form(kind, form) => match collection::read(*kind, form) {
                 Ok(collection) => collection.encoding(limits),
-                Err(damage) => {
-                    state.is_damaged(damage);
+                Err(error) => {
+                    state.is_damaged(error);
                     ""
                 }
             },
@@ -381,8 +385,8 @@ fn object_use(args: &Args<'_>, counts: bool) -> Result<Parsed, Reply> {
 
 impl ObjectUse {
     /// Returns the reply for a live key with this access statistic.
-    pub(crate) fn answer(&self, used: Option<Used>) -> Reply {
-        match (used, self.counts) {
+    pub(crate) fn answer(&self, statistic: Option<Used>) -> Reply {
+        match (statistic, self.counts) {
             (Some(Used::Often(count)), true) => Reply::Integer(count.into()),
             (Some(Used::Often(_)), false) => error::fixed(error::NO_IDLE_TIME),
             (_, true) => error::fixed(error::NO_FREQUENCY),
@@ -408,8 +412,8 @@ impl Parsed {
         let Some(ObjectEncoding { key }) = read.data() else { return self };
         let FormLimits { hash, sorted_set, integers } = match limits() {
             // Prefer the plain command, which every cluster version supports.
-            same if same == FormLimits::default() => return self,
-            other => other,
+            defaults if defaults == FormLimits::default() => return self,
+            custom => custom,
         };
         EncodingBy { key: key.clone(), hash, sorted_set, integers }.into()
     }
@@ -440,7 +444,7 @@ const MEMORY: Entry = Entry::new("memory", -2, Group::Server, "4.0.0")
             .flags(&[Flag::Readonly])
             .keys(&[KeySpec::new("RO", 2, 0, 1)])
             .syntax("key [SAMPLES count]")
-            .runs::<MemoryUsage>(memory_usage)
+            .parses_to::<MemoryUsage>(memory_usage)
             .doc("O(1)", "Returns a key's approximate size in bytes."),
     ]);
 

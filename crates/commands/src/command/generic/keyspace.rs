@@ -23,7 +23,7 @@ const DBSIZE: Entry = Entry::new("dbsize", 1, Group::Server, "1.0.0")
     .flags(&[Flag::Readonly, Flag::Fast])
     .categories(&[Category::Keyspace])
     .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
-    .runs::<DbSize>(|_| Ok(DbSize {}.into()))
+    .parses_to::<DbSize>(|_| Ok(DbSize {}.into()))
     .doc("O(1)", "Returns the number of keys in the selected database.");
 
 command! {
@@ -46,7 +46,7 @@ const FLUSHALL: Entry = Entry::new("flushall", -1, Group::Server, "1.0.0")
     .categories(&[Category::Dangerous, Category::Keyspace])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .syntax("[flush_type:ASYNC|SYNC]")
-    .runs::<Flush>(flush)
+    .parses_to::<Flush>(flush)
     .doc("O(N) in the number of keys", "Deletes all keys in all databases.")
     .differs("In a sharded cluster, the flush is not atomic across groups.");
 
@@ -55,7 +55,7 @@ const FLUSHDB: Entry = Entry::new("flushdb", -1, Group::Server, "1.0.0")
     .categories(&[Category::Dangerous, Category::Keyspace])
     .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
     .syntax("[flush_type:ASYNC|SYNC]")
-    .runs::<Flush>(flush)
+    .parses_to::<Flush>(flush)
     .doc("O(N) in the number of keys", "Deletes all keys in the selected database.")
     .differs("In a sharded cluster, the flush is not atomic across groups.");
 
@@ -86,7 +86,7 @@ impl WriteCommand for Flush {
 fn flush(args: &Args<'_>) -> Result<Parsed, Reply> {
     match &args[1..] {
         [] => Ok(Flush {}.into()),
-        [how] if is(how, "ASYNC") || is(how, "SYNC") => Ok(Flush {}.into()),
+        [mode] if is(mode, "ASYNC") || is(mode, "SYNC") => Ok(Flush {}.into()),
         _ => fail(error::SYNTAX),
     }
 }
@@ -96,7 +96,7 @@ const KEYS: Entry = Entry::new("keys", 2, Group::Generic, "1.0.0")
     .categories(&[Category::Dangerous, Category::Keyspace])
     .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
     .syntax("pattern")
-    .runs::<Keys>(|args| Ok(Keys { pattern: args.at(1) }.into()))
+    .parses_to::<Keys>(|args| Ok(Keys { pattern: args.at(1) }.into()))
     .doc(
         "O(N) in the number of keys of the database",
         "Returns the keys that match a glob pattern.",
@@ -115,7 +115,7 @@ const KEYS_PAGE: usize = 1024;
 
 impl ReadCommand for Keys {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let mut found = Vec::new();
+        let mut matches = Vec::new();
         let mut from = Some(ScanPosition::START);
         // Charge the scan to a reserved key, which cannot collide with a client's key.
         let keys = usize::try_from(state.len()).unwrap_or(usize::MAX);
@@ -123,11 +123,11 @@ impl ReadCommand for Keys {
         while let Some(position) = from {
             let (keys, next) = step(state, position, KEYS_PAGE);
             for key in &keys {
-                list_key(state.meter(), Some(&self.pattern), key, &mut found)?;
+                list_key(state.meter(), Some(&self.pattern), key, &mut matches)?;
             }
             from = next;
         }
-        Ok(Reply::Array(found))
+        Ok(Reply::Array(matches))
     }
 
     fn cost(&self) -> Cost {
@@ -143,7 +143,7 @@ const RANDOMKEY: Entry = Entry::new("randomkey", 1, Group::Generic, "1.0.0")
     .flags(&[Flag::Readonly])
     .categories(&[Category::Keyspace])
     .tips(&["request_policy:all_shards", "nondeterministic_output"])
-    .runs::<RandomKey>(|args| Ok(RandomKey { choice: args.random() }.into()))
+    .parses_to::<RandomKey>(|args| Ok(RandomKey { choice: args.random() }.into()))
     .doc("O(1)", "Returns a random key.")
     .differs(
         "In a sharded cluster, it picks a group, weighted by its number of slots, and then a key \
@@ -166,14 +166,14 @@ impl ReadCommand for RandomKey {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         state.meter().work(SLOT_TABLE_STEPS)?;
         // The sampled key may be in a frozen or migrated slot, so try a few times.
-        let draw =
+        let sample =
             |nth: u64| state.random_key(self.choice.wrapping_add(nth.wrapping_mul(DRAW_STEP)));
         let is_served = |key: &Bytes| {
             let slot = Slot::of(key);
             state.first_unserved(slot, slot).is_none()
         };
-        let mut drawn = (0..DRAWS_MAX).map_while(draw);
-        Ok(drawn.find(is_served).map_or(Reply::Nil, |key| Reply::Bulk(name(&key))))
+        let mut samples = (0..DRAWS_MAX).map_while(sample);
+        Ok(samples.find(is_served).map_or(Reply::Nil, |key| Reply::Bulk(name(&key))))
     }
 
     fn cost(&self) -> Cost {
@@ -190,8 +190,8 @@ const SCAN: Entry = Entry::new("scan", -2, Group::Generic, "2.8.0")
     .categories(&[Category::Keyspace])
     .tips(&["nondeterministic_output", "request_policy:special"])
     .syntax("cursor [MATCH pattern] [COUNT count] [TYPE type]")
-    .runs::<Scan>(scan)
-    .or::<ScanKind>()
+    .parses_to::<Scan>(scan)
+    .also::<ScanKind>()
     .doc("O(COUNT) for each call", "Iterates over the keys with a cursor.");
 
 command! {
@@ -258,7 +258,7 @@ const SWAPDB: Entry = Entry::new("swapdb", 3, Group::Server, "4.0.0")
     .flags(&[Flag::Write, Flag::Fast])
     .categories(&[Category::Dangerous, Category::Keyspace])
     .syntax("index1# index2#")
-    .runs::<SwapDb>(|args| {
+    .parses_to::<SwapDb>(|args| {
         let number = |at: usize, refusal| {
             let number = args.integer(at).ok().and_then(|number| i32::try_from(number).ok());
             number.ok_or_else(|| error::fixed(refusal))
@@ -325,7 +325,8 @@ impl ReadCommand for Scan {
 impl ReadCommand for ScanKind {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let Self { from, pattern, count, kind } = self;
-        let is_wanted = |key: &Bytes| state.get(key).is_some_and(|one| one.value.kind() == *kind);
+        let is_wanted =
+            |key: &Bytes| state.get(key).is_some_and(|record| record.value.kind() == *kind);
         scanned(state, *from, *count, pattern.as_ref(), is_wanted)
     }
 
@@ -357,15 +358,15 @@ fn scanned(
         keys.retain(|key| Slot::of(key) < end);
         next = Some(ScanPosition::start_of(end));
     }
-    let (meter, mut found) = (state.meter(), Vec::new());
+    let (meter, mut matches) = (state.meter(), Vec::new());
     meter.scan_elements(&PAGE_MARK, keys.len(), 0)?;
     for key in &keys {
         if glob::selects(meter, pattern.map(AsRef::as_ref), &name(key))? && is_wanted(key) {
-            found.push(meter.element(Reply::Bulk(name(key)))?);
+            matches.push(meter.element(Reply::Bulk(name(key)))?);
         }
     }
     let cursor = next.map_or(0, ScanPosition::cursor);
-    Ok(Reply::Array(vec![Reply::Bulk(cursor.to_string().into()), Reply::Array(found)]))
+    Ok(Reply::Array(vec![Reply::Bulk(cursor.to_string().into()), Reply::Array(matches)]))
 }
 
 /// Returns about `count` keys starting at `from`, and the next position. Keys that share a position

@@ -53,8 +53,8 @@ const SORT: Entry = Entry::new("sort", -2, Group::Generic, "1.0.0")
         "key [BY pattern] [offset_count:LIMIT offset# count#] [GET pattern...] [order:ASC|DESC] [ALPHA] \
          [STORE destination]",
     )
-    .runs::<Sort>(|args| sort(args, true))
-    .or::<SortStore>()
+    .parses_to::<Sort>(|args| sort(args, true))
+    .also::<SortStore>()
     .doc(
         "O(N+M*log(M)) for N elements, of which M are answered",
         "Sorts a list, set or sorted set, and returns the result or stores it as a list.",
@@ -68,7 +68,7 @@ const SORT_RO: Entry = Entry::new("sort_ro", -2, Group::Generic, "7.0.0")
     .syntax(
         "key [BY pattern] [offset_count:LIMIT offset# count#] [GET pattern...] [order:ASC|DESC] [ALPHA]",
     )
-    .runs::<Sort>(|args| sort(args, false))
+    .parses_to::<Sort>(|args| sort(args, false))
     .doc("O(N+M*log(M)) for N elements, of which M are answered", "Read-only variant of SORT.")
     .differs(OTHER_SLOTS);
 
@@ -115,27 +115,27 @@ fn sort(args: &Args<'_>, may_store: bool) -> Result<Parsed, Reply> {
     };
     let mut to = None;
     let mut rest = &args[2..];
-    while let Some((option, others)) = rest.split_first() {
-        rest = others;
-        match others {
+    while let Some((option, tail)) = rest.split_first() {
+        rest = tail;
+        match tail {
             _ if is(option, "ASC") => how.is_descending = false,
             _ if is(option, "DESC") => how.is_descending = true,
             _ if is(option, "ALPHA") => how.is_alphabetic = true,
-            [offset, count, others @ ..] if is(option, "LIMIT") => {
+            [offset, count, tail @ ..] if is(option, "LIMIT") => {
                 (how.offset, how.count) = (integer(offset)?, integer(count)?);
-                rest = others;
+                rest = tail;
             }
-            [key, others @ ..] if may_store && is(option, "STORE") => {
+            [key, tail @ ..] if may_store && is(option, "STORE") => {
                 to = Some(key.clone());
-                rest = others;
+                rest = tail;
             }
-            [pattern, others @ ..] if is(option, "BY") => {
+            [pattern, tail @ ..] if is(option, "BY") => {
                 how.by = Some(pattern.clone());
-                rest = others;
+                rest = tail;
             }
-            [pattern, others @ ..] if is(option, "GET") => {
+            [pattern, tail @ ..] if is(option, "GET") => {
                 how.gets.push(pattern.clone());
-                rest = others;
+                rest = tail;
             }
             _ => return fail(error::SYNTAX),
         }
@@ -148,10 +148,10 @@ fn sort(args: &Args<'_>, may_store: bool) -> Result<Parsed, Reply> {
 
 impl ReadCommand for Sort {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let answers = self.how.answers(state, &self.key, false)?;
+        let values = self.how.answers(state, &self.key, false)?;
         state
             .meter()
-            .collect(answers.map(|answer| answer.map_or(Reply::Nil, Reply::Bulk)))
+            .collect(values.map(|value| value.map_or(Reply::Nil, Reply::Bulk)))
             .map(Reply::Array)
     }
 
@@ -161,18 +161,18 @@ impl ReadCommand for Sort {
 
     fn long_from(&self) -> usize {
         // Patterns read other keys, so the command cannot be offloaded with only its own value.
-        let is_alone = self.how.by.is_none() && self.how.gets.is_empty();
-        if is_alone { LARGE } else { usize::MAX }
+        let reads_only_key = self.how.by.is_none() && self.how.gets.is_empty();
+        if reads_only_key { LARGE } else { usize::MAX }
     }
 }
 
 impl WriteCommand for SortStore {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let mut list = List::default();
-        for answer in self.how.answers(state, &self.key, true)? {
-            let answer = answer.unwrap_or_default();
-            state.meter().work(answer.len() as u64 / 4)?;
-            list.push(End::Right, &answer);
+        for value in self.how.answers(state, &self.key, true)? {
+            let value = value.unwrap_or_default();
+            state.meter().work(value.len() as u64 / 4)?;
+            list.push(End::Right, &value);
             if list.bytes() > BYTES_MAX {
                 return Err(error::fixed(error::COLLECTION_TOO_LARGE));
             }
@@ -193,8 +193,8 @@ impl WriteCommand for SortStore {
 fn may_leave_slot(pattern: &[u8], key: &[u8]) -> bool {
     let star = pattern.iter().position(|byte| *byte == b'*');
     star.is_some_and(|star| {
-        let before = &pattern[..star];
-        hash_tag(before).len() == before.len() || Slot::of(before) != Slot::of(key)
+        let prefix = &pattern[..star];
+        hash_tag(prefix).len() == prefix.len() || Slot::of(prefix) != Slot::of(key)
     })
 }
 
@@ -230,14 +230,14 @@ impl Sorting {
         let patterns = self.gets.iter().map(lookup);
         let steps = patterns.map(|steps| steps.saturating_mul(elements.len() as u64));
         steps.into_iter().try_for_each(|steps| state.meter().scan(key, steps))?;
-        let one = move |element: &Bytes, nth: usize| match self.gets.get(nth) {
+        let project = move |element: &Bytes, nth: usize| match self.gets.get(nth) {
             Some(pattern) => look_up_by(state, key, pattern, element, is_stored),
             None => Some(element.clone()),
         };
-        let each = self.gets.len().max(1);
+        let per_element = self.gets.len().max(1);
         Ok(elements
             .into_iter()
-            .flat_map(move |element| (0..each).map(move |nth| one(&element, nth))))
+            .flat_map(move |element| (0..per_element).map(move |nth| project(&element, nth))))
     }
 
     /// Rejects patterns that may reach other groups' keys, which this group cannot read. The
@@ -257,13 +257,13 @@ impl Sorting {
         let has_star = |pattern: &&Bytes| pattern.contains(&b'*');
         // A BY pattern without `*` skips sorting. A set has no inherent order, so it is sorted
         // anyway.
-        let is_kept = self.by.as_ref().is_some_and(|by| !has_star(&by));
+        let skips_sort = self.by.as_ref().is_some_and(|by| !has_star(&by));
         let (by, is_alphabetic) = match &self.by {
-            Some(_) if is_kept => (None, true),
+            Some(_) if skips_sort => (None, true),
             by => (by.as_ref(), self.is_alphabetic),
         };
-        if !is_kept || kind == Kind::Set {
-            let ranked = elements.into_iter().map(|element| {
+        if !skips_sort || kind == Kind::Set {
+            let items = elements.into_iter().map(|element| {
                 let value = match by {
                     Some(by) => look_up_by(state, key, by, &element, is_stored),
                     None => Some(element.clone()),
@@ -278,19 +278,19 @@ impl Sorting {
                 let text = value.map(|text| if is_stored { text } else { as_in_c(&text) });
                 Ok(SortItem { element, number, text })
             });
-            let mut ranked = ranked.collect::<Result<Vec<_>, Reply>>()?;
-            ranked.sort_by(|one, other| {
+            let mut items = items.collect::<Result<Vec<_>, Reply>>()?;
+            items.sort_by(|left, right| {
                 let order = if is_alphabetic {
-                    one.text.cmp(&other.text)
+                    left.text.cmp(&right.text)
                 } else {
-                    let by_number = one.number.partial_cmp(&other.number);
+                    let by_number = left.number.partial_cmp(&right.number);
                     by_number
                         .unwrap_or(Ordering::Equal)
-                        .then_with(|| one.element.cmp(&other.element))
+                        .then_with(|| left.element.cmp(&right.element))
                 };
                 if self.is_descending { order.reverse() } else { order }
             });
-            elements = ranked.into_iter().map(|one| one.element).collect();
+            elements = items.into_iter().map(|left| left.element).collect();
         } else if self.is_descending {
             elements.reverse();
         }
@@ -326,7 +326,7 @@ fn elements(state: &dyn Access, key: &[u8]) -> Result<(Kind, Vec<Bytes>), Reply>
         _ => {
             let set = typed::<SortedSet>(state, &record.value)?;
             charge(set.len(), set.bytes())?;
-            set.range(0..set.len()).map(|one| Bytes::from(&one.name)).collect()
+            set.range(0..set.len()).map(|member| Bytes::from(&member.name)).collect()
         }
     };
     Ok((kind, elements))
@@ -353,13 +353,13 @@ fn look_up_by(
     let excess = (pattern.len() + element.len()).saturating_sub(SHORT_NAME_BYTES);
     state.meter().work(excess as u64 * STEPS_PER_NAME_BYTE).ok()?;
     let star = pattern.iter().position(|byte| *byte == b'*')?;
-    let (before, behind) = (&pattern[..star], &pattern[star + 1..]);
-    let arrow = behind.windows(2).position(|two| two == b"->").filter(|at| at + 2 < behind.len());
-    let (behind, field) = match arrow {
-        Some(at) => (&behind[..at], Some(&behind[at + 2..])),
-        None => (behind, None),
+    let (prefix, suffix) = (&pattern[..star], &pattern[star + 1..]);
+    let arrow = suffix.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < suffix.len());
+    let (suffix, field) = match arrow {
+        Some(at) => (&suffix[..at], Some(&suffix[at + 2..])),
+        None => (suffix, None),
     };
-    let name = [before, element, behind].concat();
+    let name = [prefix, element, suffix].concat();
     // Earlier cluster versions resolved reserved names, and their logs must replay with the same
     // effects.
     if is_reserved(&name) && (!is_stored || state.level() >= ClusterVersion::THIRD) {

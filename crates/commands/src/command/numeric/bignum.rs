@@ -26,24 +26,24 @@ impl BigUint {
     /// Formats the number as ASCII decimal digits.
     pub(crate) fn to_decimal(&self) -> Vec<u8> {
         const CHUNK: u64 = 1_000_000_000;
-        let mut left = self.clone();
-        let mut text = Vec::with_capacity(left.limbs.len() * 10 + 1);
+        let mut quotient = self.clone();
+        let mut text = Vec::with_capacity(quotient.limbs.len() * 10 + 1);
         loop {
-            let mut rest = 0;
-            for limb in left.limbs.iter_mut().rev() {
-                let value = rest << 32 | u64::from(*limb);
+            let mut remainder = 0;
+            for limb in quotient.limbs.iter_mut().rev() {
+                let value = remainder << 32 | u64::from(*limb);
                 *limb = (value / CHUNK) as u32;
-                rest = value % CHUNK;
+                remainder = value % CHUNK;
             }
-            left = left.trimmed();
-            let last = left.limbs.is_empty();
+            quotient = quotient.trimmed();
+            let last = quotient.limbs.is_empty();
             for _ in 0..9 {
-                if last && rest == 0 && !text.is_empty() {
+                if last && remainder == 0 && !text.is_empty() {
                     break;
                 }
-                text.push(b'0' + (rest % 10) as u8);
-                rest /= 10;
-                if last && rest == 0 {
+                text.push(b'0' + (remainder % 10) as u8);
+                remainder /= 10;
+                if last && remainder == 0 {
                     break;
                 }
             }
@@ -68,10 +68,10 @@ impl BigUint {
 
     pub(crate) fn shifted_left(&self, bits: u32) -> Self {
         let mut limbs = vec![0; bits as usize / 32];
-        let within = bits % 32;
+        let bit_shift = bits % 32;
         let mut carry = 0;
         for &limb in &self.limbs {
-            let value = u64::from(limb) << within | carry;
+            let value = u64::from(limb) << bit_shift | carry;
             limbs.push(value as u32);
             carry = value >> 32;
         }
@@ -81,17 +81,17 @@ impl BigUint {
 
     /// Returns the quotient, which must be below 2^128, and whether the remainder is non-zero.
     pub(crate) fn divided_by(&self, divisor: &Self) -> (u128, bool) {
-        let (above, below) = (self.bits(), divisor.bits());
-        let mut rest = self.clone();
+        let (dividend_bits, divisor_bits) = (self.bits(), divisor.bits());
+        let mut remainder = self.clone();
         let mut quotient = 0;
-        for shift in (0..=above.saturating_sub(below)).rev() {
+        for shift in (0..=dividend_bits.saturating_sub(divisor_bits)).rev() {
             let step = divisor.shifted_left(shift);
             quotient <<= 1;
-            if rest.subtract(&step) {
+            if remainder.subtract(&step) {
                 quotient |= 1;
             }
         }
-        (quotient, !rest.limbs.is_empty())
+        (quotient, !remainder.limbs.is_empty())
     }
 
     /// Sets `self` to `self × factor + term`.
@@ -109,19 +109,19 @@ impl BigUint {
 
     /// Subtracts `other` unless that would underflow. Returns whether it subtracted.
     fn subtract(&mut self, other: &Self) -> bool {
-        let larger = self
+        let order = self
             .limbs
             .len()
             .cmp(&other.limbs.len())
             .then_with(|| self.limbs.iter().rev().cmp(other.limbs.iter().rev()));
-        if larger.is_lt() {
+        if order.is_lt() {
             return false;
         }
         let mut borrow = 0;
         for (position, limb) in self.limbs.iter_mut().enumerate() {
-            let take = u64::from(other.limbs.get(position).copied().unwrap_or(0)) + borrow;
-            borrow = u64::from(u64::from(*limb) < take);
-            *limb = ((borrow << 32) + u64::from(*limb) - take) as u32;
+            let subtrahend = u64::from(other.limbs.get(position).copied().unwrap_or(0)) + borrow;
+            borrow = u64::from(u64::from(*limb) < subtrahend);
+            *limb = ((borrow << 32) + u64::from(*limb) - subtrahend) as u32;
         }
         while self.limbs.last() == Some(&0) {
             self.limbs.pop();

@@ -60,9 +60,9 @@ impl Extended {
             mantissa: u64::from_be_bytes(mantissa),
         };
         let exponent = i32::from(number.exponent);
-        let full = number.mantissa >> 63 == 1;
+        let is_normalized = number.mantissa >> 63 == 1;
         let valid = match exponent {
-            EXPONENT_MIN..=EXPONENT_MAX => full || exponent == EXPONENT_MIN,
+            EXPONENT_MIN..=EXPONENT_MAX => is_normalized || exponent == EXPONENT_MIN,
             _ => number.exponent == INFINITE && number.mantissa == 1 << 63,
         };
         (sign <= 1 && valid).then_some(number)
@@ -113,10 +113,10 @@ impl Extended {
         let down = distance.min(62);
         let up = (distance - down) as u32;
         let exponent = i32::from(large.exponent) - down;
-        let kept = small.mantissa.checked_shr(up).unwrap_or(0);
-        let sticky = up > 0 && small.mantissa != kept.checked_shl(up).unwrap_or(0);
+        let aligned = small.mantissa.checked_shr(up).unwrap_or(0);
+        let sticky = up > 0 && small.mantissa != aligned.checked_shl(up).unwrap_or(0);
         let first = i128::from(large.mantissa) << down;
-        let second = i128::from(kept);
+        let second = i128::from(aligned);
         if large.negative == small.negative {
             return round(large.negative, (first + second) as u128, exponent, sticky);
         }
@@ -231,15 +231,15 @@ fn parse_decimal(negative: bool, text: &[u8]) -> Option<Extended> {
         return None;
     }
     let scale = magnitude - (digits.len() - leading) as i64;
-    let mut above = BigUint::from_decimal(&digits[leading..]);
-    let mut below = BigUint::from(1);
-    let side = if scale < 0 { &mut below } else { &mut above };
+    let mut numerator = BigUint::from_decimal(&digits[leading..]);
+    let mut denominator = BigUint::from(1);
+    let side = if scale < 0 { &mut denominator } else { &mut numerator };
     side.multiply_by_power_of_ten(scale.unsigned_abs() as u32);
     // Scale so that the quotient has 66 or 67 bits: the mantissa plus guard bits for rounding.
-    let shift = 66 + below.bits() as i32 - above.bits() as i32;
-    let side = if shift > 0 { &mut above } else { &mut below };
+    let shift = 66 + denominator.bits() as i32 - numerator.bits() as i32;
+    let side = if shift > 0 { &mut numerator } else { &mut denominator };
     *side = side.shifted_left(shift.unsigned_abs());
-    let (quotient, rest) = above.divided_by(&below);
+    let (quotient, rest) = numerator.divided_by(&denominator);
     let number = round(negative, quotient, -shift, rest)?;
     // Underflow to zero is a range error, like overflow.
     (number.mantissa != 0).then_some(number)
@@ -306,7 +306,7 @@ fn parse_exponent(text: &[u8]) -> Option<i64> {
     }
     let bounded = digits
         .iter()
-        .fold(0, |all: i64, digit| (all * 10 + i64::from(digit - b'0')).min(1_000_000));
+        .fold(0, |value: i64, digit| (value * 10 + i64::from(digit - b'0')).min(1_000_000));
     Some(sign * bounded)
 }
 

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn floating_point_numbers_are_as_in_c() {
+    fn doubles_match_c() {
         let cases = [
             (1.1, "1.1000000000000001"),
             (3.0, "3"),

@@ -14,7 +14,7 @@ pub fn is_said_by(text: &[u8]) -> bool {
     let flags = |word: &[u8]| {
         let flags = word.strip_prefix(b"flags=");
         flags.is_some_and(|flags| {
-            flags.split(|byte| *byte == b',').any(|it| it == NO_WRITES.as_bytes())
+            flags.split(|byte| *byte == b',').any(|flag| flag == NO_WRITES.as_bytes())
         })
     };
     line.starts_with(b"#!") && line.split(|byte| *byte == b' ').any(flags)
@@ -27,8 +27,8 @@ pub fn question(call: &Write) -> Option<Read> {
 }
 
 /// Returns whether the script or function in the reply to [`question`] declares `no-writes`.
-pub fn is_answered_by(call: &Write, answer: &Reply) -> bool {
-    match answer {
+pub fn is_answered_by(call: &Write, reply: &Reply) -> bool {
+    match reply {
         Reply::Bulk(text) => is_said_by(text),
         Reply::Array(libraries) => {
             let Some(call) = call.data::<super::functions::Fcall>() else { return false };
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_first_line_says_what_a_script_does() {
+    fn flag_is_read_from_shebang_only() {
         for (text, expected) in [
             ("#!lua flags=no-writes\nreturn 1", true),
             ("#!lua flags=allow-oom,no-writes\nreturn 1", true),

@@ -54,8 +54,8 @@ const EVAL: Entry = Entry::new("eval", -3, Group::Scripting, "2.6.0")
     .categories(&[Category::Scripting])
     .keys(&[counted("RW access update")])
     .syntax("script numkeys [key...] [arg...]")
-    .runs::<Eval>(|args| eval(args, Source::Text(args.at(1)), false))
-    .or::<ExecScripts>()
+    .parses_to::<Eval>(|args| eval(args, Source::Text(args.at(1)), false))
+    .also::<ExecScripts>()
     .doc("as the script", "Runs a Lua script.")
     .differs(DIFFERS);
 
@@ -64,8 +64,8 @@ const EVAL_RO: Entry = Entry::new("eval_ro", -3, Group::Scripting, "7.0.0")
     .categories(&[Category::Scripting])
     .keys(&[counted("RO access")])
     .syntax("script numkeys [key...] [arg...]")
-    .runs::<Eval>(|args| eval(args, Source::Text(args.at(1)), true))
-    .or::<KeepScript>()
+    .parses_to::<Eval>(|args| eval(args, Source::Text(args.at(1)), true))
+    .also::<KeepScript>()
     .doc("as the script", "Runs a read-only Lua script.")
     .differs(DIFFERS);
 
@@ -74,8 +74,8 @@ const EVALSHA: Entry = Entry::new("evalsha", -3, Group::Scripting, "2.6.0")
     .categories(&[Category::Scripting])
     .keys(&[counted("RW access update")])
     .syntax("sha1 numkeys [key...] [arg...]")
-    .runs::<Eval>(|args| eval(args, loaded(&args[1])?, false))
-    .or::<ScriptText>()
+    .parses_to::<Eval>(|args| eval(args, loaded(&args[1])?, false))
+    .also::<ScriptText>()
     .doc("as the script", "Runs a cached Lua script by its SHA-1.")
     .differs(DIFFERS);
 
@@ -84,7 +84,7 @@ const EVALSHA_RO: Entry = Entry::new("evalsha_ro", -3, Group::Scripting, "7.0.0"
     .categories(&[Category::Scripting])
     .keys(&[counted("RO access")])
     .syntax("sha1 numkeys [key...] [arg...]")
-    .runs::<Eval>(|args| eval(args, loaded(&args[1])?, true))
+    .parses_to::<Eval>(|args| eval(args, loaded(&args[1])?, true))
     .doc("as the script", "Runs a cached, read-only Lua script by its SHA-1.")
     .differs(DIFFERS);
 
@@ -103,7 +103,7 @@ const SCRIPT: Entry = Entry::new("script", -2, Group::Scripting, "2.6.0")
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
             .syntax("sha1...")
-            .runs::<ScriptExists>(|args| {
+            .parses_to::<ScriptExists>(|args| {
                 let lower = |sum: Bytes| Bytes::from(sum.to_ascii_lowercase());
                 Ok(ScriptExists { sums: args.from(2).into_iter().map(lower).collect() }.into())
             })
@@ -113,7 +113,7 @@ const SCRIPT: Entry = Entry::new("script", -2, Group::Scripting, "2.6.0")
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .syntax("[async:ASYNC|SYNC]")
-            .runs::<ScriptFlush>(|args| match args.get(2) {
+            .parses_to::<ScriptFlush>(|args| match args.get(2) {
                 _ if args.len() > 3 => fail(ONLY_SYNC_OR_ASYNC),
                 Some(word) if !is(word, "SYNC") && !is(word, "ASYNC") => fail(ONLY_SYNC_OR_ASYNC),
                 _ => Ok(ScriptFlush {}.into()),
@@ -127,7 +127,7 @@ const SCRIPT: Entry = Entry::new("script", -2, Group::Scripting, "2.6.0")
             .flags(&[Flag::Noscript, Flag::AllowBusy])
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
-            .runs::<ScriptKill>(|_| Ok(ScriptKill {}.into()))
+            .parses_to::<ScriptKill>(|_| Ok(ScriptKill {}.into()))
             .doc("O(1)", "Kills long-running scripts.")
             .differs(
                 "A script can be killed even after it has written. None of its writes then take \
@@ -138,7 +138,7 @@ const SCRIPT: Entry = Entry::new("script", -2, Group::Scripting, "2.6.0")
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
             .syntax("script")
-            .runs::<ScriptLoad>(|args| Ok(ScriptLoad { text: args.at(2) }.into()))
+            .parses_to::<ScriptLoad>(|args| Ok(ScriptLoad { text: args.at(2) }.into()))
             .doc(
                 "O(N) in the length of the script",
                 "Adds a script to the script cache and returns its SHA-1.",
@@ -218,7 +218,7 @@ pub fn home(script: &Eval) -> Option<Slot> {
     }
     Some(match &script.source {
         Source::Text(text) => Slot::of(sha1_hex(text).as_bytes()),
-        Source::Known(sum) => Slot::of(sum),
+        Source::Known(sha1) => Slot::of(sha1),
     })
 }
 
@@ -231,28 +231,28 @@ pub fn text_of(write: &Write) -> Option<Read> {
     }
 }
 
-/// Inlines `text` into each of the write's calls to the script with the SHA-1 `sum`.
+/// Inlines `text` into each of the write's calls to the script with the SHA-1 `sha1`.
 #[must_use]
-pub fn with_text(write: &Write, sum: &Bytes, text: &Bytes) -> Write {
+pub fn with_text(write: &Write, sha1: &Bytes, text: &Bytes) -> Write {
     with_calls(write, |script: &Eval| match &script.source {
-        Source::Known(known) if known == sum => {
+        Source::Known(cached) if cached == sha1 => {
             Eval { source: Source::Text(text.clone()), ..script.clone() }
         }
         _ => script.clone(),
     })
 }
 
-/// Returns the write with each command of type `C` mapped through `other`.
-pub(crate) fn with_calls<C>(write: &Write, mut other: impl FnMut(&C) -> C) -> Write
+/// Returns the write with each command of type `C` mapped through `map`.
+pub(crate) fn with_calls<C>(write: &Write, mut map: impl FnMut(&C) -> C) -> Write
 where
     C: Into<Parsed> + Into<Write> + 'static,
 {
     if let Some(call) = write.data::<C>() {
-        return other(call).into();
+        return map(call).into();
     }
     let Some(ExecScripts { watched, commands }) = write.data() else { return write.clone() };
     let commands = commands.iter().map(|command| match command.data::<C>() {
-        Some(call) => other(call).into(),
+        Some(call) => map(call).into(),
         None => command.clone(),
     });
     ExecScripts { watched: watched.clone(), commands: commands.collect() }.into()
@@ -300,9 +300,9 @@ pub fn needs_leader(write: &Write) -> bool {
 /// Builds the write for an EXEC, which is an `ExecScripts` if any command needs speculative
 /// execution.
 pub fn exec(watched: Vec<(Bytes, u64)>, commands: Vec<Parsed>) -> Write {
-    let is_rehearsed =
+    let needs_speculation =
         |command: &Parsed| matches!(command, Parsed::Write(write) if needs_leader(write));
-    match commands.iter().any(is_rehearsed) {
+    match commands.iter().any(needs_speculation) {
         true => ExecScripts { watched, commands }.into(),
         false => Write::Exec { watched, commands },
     }
@@ -322,9 +322,9 @@ tagged!(Source, "script source", { 0 => Text { 0: text } 1 => Known { 0: sum } }
 /// The error for a script that is not cached.
 pub const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
-fn loaded(sum: &Bytes) -> Result<Source, Reply> {
-    match sum.len() {
-        40 => Ok(Source::Known(sum.to_ascii_lowercase().into())),
+fn loaded(sha1: &Bytes) -> Result<Source, Reply> {
+    match sha1.len() {
+        40 => Ok(Source::Known(sha1.to_ascii_lowercase().into())),
         _ => Err(error::fixed(NO_SCRIPT)),
     }
 }

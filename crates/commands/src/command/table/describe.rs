@@ -25,8 +25,8 @@ pub fn command(args: &[Bytes]) -> Reply {
         "command|count" => Reply::Integer(all().count() as i64),
         "command|info" if rest.is_empty() => Reply::Array(all().map(info).collect()),
         "command|info" => {
-            let found = |name: &Bytes| lookup_full(name).map_or(Reply::Nil, info);
-            Reply::Array(rest.iter().map(found).collect())
+            let describe = |name: &Bytes| lookup_full(name).map_or(Reply::Nil, info);
+            Reply::Array(rest.iter().map(describe).collect())
         }
         "command|docs" if rest.is_empty() => Reply::Map(all().map(documented).collect()),
         "command|docs" => {
@@ -80,7 +80,7 @@ fn info(entry: &'static Entry) -> Reply {
         Reply::Integer(i64::from(first)),
         Reply::Integer(i64::from(last)),
         Reply::Integer(i64::from(step)),
-        Reply::Set(entry.categories_all().map(|one| Reply::Simple(one.word())).collect()),
+        Reply::Set(entry.categories_all().map(|category| Reply::Simple(category.word())).collect()),
         Reply::Set(entry.tips.iter().map(|tip| bulk(tip)).collect()),
         Reply::Set(entry.key_specs.iter().map(key_spec).collect()),
         Reply::Set(entry.subcommands.iter().map(info).collect()),
@@ -149,17 +149,17 @@ pub(in crate::command) fn key_flags(args: &[Bytes], spec: &KeySpec) -> &'static 
 fn list(args: &[Bytes]) -> Reply {
     let names: Vec<&'static str> = match args {
         [] => filtered(|_| true),
-        [filter, kind, wanted] if filter.eq_ignore_ascii_case(b"FILTERBY") => {
+        [filter, kind, value] if filter.eq_ignore_ascii_case(b"FILTERBY") => {
             if kind.eq_ignore_ascii_case(b"MODULE") {
                 // There are no modules.
                 Vec::new()
             } else if kind.eq_ignore_ascii_case(b"ACLCAT") {
-                let named = |category: &Category| {
-                    category.word().as_bytes()[1..].eq_ignore_ascii_case(wanted)
+                let has_name = |category: &Category| {
+                    category.word().as_bytes()[1..].eq_ignore_ascii_case(value)
                 };
-                filtered(|entry| entry.categories_all().any(|category| named(&category)))
+                filtered(|entry| entry.categories_all().any(|category| has_name(&category)))
             } else if kind.eq_ignore_ascii_case(b"PATTERN") {
-                let pattern = wanted.to_ascii_lowercase();
+                let pattern = value.to_ascii_lowercase();
                 filtered(|entry| glob::matches(&pattern, entry.name.as_bytes()))
             } else {
                 return error::fixed(error::SYNTAX);
@@ -170,8 +170,8 @@ fn list(args: &[Bytes]) -> Reply {
     Reply::Array(names.into_iter().map(bulk).collect())
 }
 
-/// Returns the names of the commands and subcommands that pass `wanted`.
-fn filtered(wanted: impl Fn(&Entry) -> bool) -> Vec<&'static str> {
+/// Returns the names of the commands and subcommands that pass `predicate`.
+fn filtered(predicate: impl Fn(&Entry) -> bool) -> Vec<&'static str> {
     let with_subcommands = all().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands));
-    with_subcommands.filter(|entry| wanted(entry)).map(|entry| entry.name).collect()
+    with_subcommands.filter(|entry| predicate(entry)).map(|entry| entry.name).collect()
 }

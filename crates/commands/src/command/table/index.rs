@@ -46,8 +46,8 @@ impl CommandId {
     }
 
     fn subcommand(self, entry: &'static Entry, name: &[u8]) -> Option<Self> {
-        let place = entry.subcommand_place(name)?;
-        Some(Self(self.0 + 1 + place as u16))
+        let index = entry.subcommand_place(name)?;
+        Some(Self(self.0 + 1 + index as u16))
     }
 }
 
@@ -56,13 +56,13 @@ pub(super) fn lookup(name: &[u8]) -> Option<&'static Entry> {
 }
 
 fn find(name: &[u8]) -> Option<(CommandId, &'static Entry)> {
-    let mut place = hash(name);
+    let mut bucket = hash(name);
     // Linear probing terminates, because the table has empty buckets.
-    while let Some((id, entry)) = INDEX[place] {
+    while let Some((id, entry)) = INDEX[bucket] {
         if entry.name.as_bytes().eq_ignore_ascii_case(name) {
             return Some((id, entry));
         }
-        place = (place + 1) % BUCKETS;
+        bucket = (bucket + 1) % BUCKETS;
     }
     None
 }
@@ -85,53 +85,53 @@ pub(super) const fn build(
     tables: &[&[&'static Entry]],
 ) -> [Option<(CommandId, &'static Entry)>; BUCKETS] {
     let mut index: [Option<(CommandId, &'static Entry)>; BUCKETS] = [None; BUCKETS];
-    let (mut kind, mut number) = (0, 0);
-    while kind < tables.len() {
+    let (mut table, mut id) = (0, 0);
+    while table < tables.len() {
         let mut at = 0;
-        while at < tables[kind].len() {
-            let entry = tables[kind][at];
-            let mut place = hash(entry.name.as_bytes());
-            while let Some((_, other)) = index[place] {
+        while at < tables[table].len() {
+            let entry = tables[table][at];
+            let mut bucket = hash(entry.name.as_bytes());
+            while let Some((_, other)) = index[bucket] {
                 assert!(!same(other.name, entry.name), "a command is declared twice");
-                place = (place + 1) % BUCKETS;
+                bucket = (bucket + 1) % BUCKETS;
             }
-            index[place] = Some((CommandId(number), entry));
-            number += 1 + entry.subcommands.len() as u16;
+            index[bucket] = Some((CommandId(id), entry));
+            id += 1 + entry.subcommands.len() as u16;
             at += 1;
         }
-        kind += 1;
+        table += 1;
     }
     index
 }
 
 const fn number() -> [Option<&'static Entry>; CommandId::END] {
-    let mut numbered: [Option<&'static Entry>; CommandId::END] = [None; CommandId::END];
-    let (mut kind, mut number) = (0, 0);
-    while kind < TABLES.len() {
+    let mut entries: [Option<&'static Entry>; CommandId::END] = [None; CommandId::END];
+    let (mut table, mut id) = (0, 0);
+    while table < TABLES.len() {
         let mut at = 0;
-        while at < TABLES[kind].len() {
-            let entry = TABLES[kind][at];
-            numbered[number] = Some(entry);
-            number += 1;
+        while at < TABLES[table].len() {
+            let entry = TABLES[table][at];
+            entries[id] = Some(entry);
+            id += 1;
             let mut sub = 0;
             while sub < entry.subcommands.len() {
-                numbered[number] = Some(&entry.subcommands[sub]);
-                number += 1;
+                entries[id] = Some(&entry.subcommands[sub]);
+                id += 1;
                 sub += 1;
             }
             at += 1;
         }
-        kind += 1;
+        table += 1;
     }
-    numbered
+    entries
 }
 
 /// Compares two strings in a `const` context.
-pub(super) const fn same(one: &str, other: &str) -> bool {
-    let (one, other) = (one.as_bytes(), other.as_bytes());
+pub(super) const fn same(left: &str, right: &str) -> bool {
+    let (left, right) = (left.as_bytes(), right.as_bytes());
     let mut at = 0;
-    while at < one.len() && at < other.len() && one[at] == other[at] {
+    while at < left.len() && at < right.len() && left[at] == right[at] {
         at += 1;
     }
-    at == one.len() && at == other.len()
+    at == left.len() && at == right.len()
 }

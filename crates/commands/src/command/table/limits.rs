@@ -29,9 +29,9 @@ const SEARCH_BYTES_MAX: usize = 16 << 10;
 pub fn check_local_limits(entry: &Entry, args: &[Bytes]) -> Result<(), Reply> {
     let lengths = || args.iter().skip(1).map(Bytes::len);
     let longest = || lengths().max().unwrap_or(0);
-    let check = |found: usize, max: usize, what: &str| match found > max {
+    let check = |actual: usize, max: usize, unit: &str| match actual > max {
         true => {
-            Err(Reply::Error(format!("ERR '{}' takes at most {max} {what}", entry.name).into()))
+            Err(Reply::Error(format!("ERR '{}' takes at most {max} {unit}", entry.name).into()))
         }
         false => Ok(()),
     };
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_refused_just_beyond_each_limit() {
+    fn rejects_requests_just_over_limits() {
         let text = |length| Bytes::from(vec![b'a'; length]);
         for (command, max) in [
             ("PSUBSCRIBE a", PATTERN_BYTES_MAX),

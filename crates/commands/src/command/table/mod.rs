@@ -87,8 +87,8 @@ pub fn parse(args: &[Bytes], choice: u64) -> Result<Parsed, Reply> {
 /// # Errors
 /// As for [`parse`].
 pub fn blocking(args: &[Bytes], choice: u64) -> Result<Option<Blocking>, Reply> {
-    match resolve(args)?.waits {
-        Some(waits) => waits(&Args::new(args, choice)),
+    match resolve(args)?.blocking_parser {
+        Some(parser) => parser(&Args::new(args, choice)),
         None => Ok(None),
     }
 }
@@ -111,11 +111,11 @@ pub fn parse_in(database: u8, args: &[Bytes], choice: u64) -> Result<Parsed, Rep
     if let Some(call) = parsed.data::<Fcall>().filter(|_| database > 0) {
         return Ok(Fcall { database, ..call.clone() }.into());
     }
-    let is_whole = matches!(parsed.spread(), Spread::Everywhere) && entry.name != "flushall";
+    let spans_keyspace = matches!(parsed.spread(), Spread::Everywhere) && entry.name != "flushall";
     // Database 0 needs no wrapper, so its commands keep their original encoding. FLUSHDB is the
     // exception, because an unscoped flush covers all databases.
-    let is_needed = database > 0 || entry.name == "flushdb";
-    Ok(if is_whole && is_needed { parsed.in_database(database) } else { parsed })
+    let needs_scope = database > 0 || entry.name == "flushdb";
+    Ok(if spans_keyspace && needs_scope { parsed.in_database(database) } else { parsed })
 }
 
 /// Returns the request with its keys in stored form. A script's keys are left as the client sent
@@ -123,10 +123,10 @@ pub fn parse_in(database: u8, args: &[Bytes], choice: u64) -> Result<Parsed, Rep
 pub fn kept_in(database: u8, entry: &Entry, args: &[Bytes]) -> Vec<Bytes> {
     let mut args = args.to_vec();
     if database > 0 && entry.group != Group::Scripting {
-        let places: Vec<usize> =
+        let positions: Vec<usize> =
             entry.key_specs.iter().flat_map(|spec| spec.places(&args)).collect();
-        for place in places {
-            if let Some(key) = args.get_mut(place) {
+        for position in positions {
+            if let Some(key) = args.get_mut(position) {
                 *key = key_in(database, key).into();
             }
         }
@@ -157,8 +157,8 @@ fn keys_and_specs(args: &[Bytes]) -> Result<Vec<(&Bytes, &'static KeySpec)>, Rep
     if !entry.accepts(args.len()) {
         return Err(error::fixed("ERR Invalid number of arguments specified for command"));
     }
-    let of = |spec: &'static KeySpec| spec.keys(args).map(move |key| (key, spec));
-    Ok(entry.key_specs.iter().flat_map(of).collect())
+    let with_spec = |spec: &'static KeySpec| spec.keys(args).map(move |key| (key, spec));
+    Ok(entry.key_specs.iter().flat_map(with_spec).collect())
 }
 
 #[cfg(test)]

@@ -20,15 +20,15 @@ pub(super) fn arguments(syntax: &'static str) -> Vec<Reply> {
 /// Returns the human-readable syntax, without group names and type suffixes.
 pub(super) fn readable(syntax: &'static str) -> String {
     let mut text = String::new();
-    let mut word = 0;
+    let mut word_start = 0;
     for symbol in syntax.chars() {
         match symbol {
-            ':' => text.truncate(word),
+            ':' => text.truncate(word_start),
             '#' | '%' => {}
             symbol => text.push(symbol),
         }
         if matches!(symbol, ' ' | '[' | '(' | '|') {
-            word = text.len();
+            word_start = text.len();
         }
     }
     text
@@ -179,7 +179,7 @@ impl Parser {
     }
 
     /// Parses a token or an argument. An argument absorbs a directly preceding mandatory token.
-    fn word(&mut self, before: &mut Vec<Argument>) -> Argument {
+    fn word(&mut self, preceding: &mut Vec<Argument>) -> Argument {
         if let Some(name) = self.name() {
             return self.alternatives(Some(name));
         }
@@ -193,8 +193,8 @@ impl Parser {
         }
         let name = word.trim_end_matches(['#', '%']);
         let mut argument = Argument::new(name, Kind::Value(value_kind(word)), Vec::new());
-        if before.last().is_some_and(|last| last.kind == Kind::Token && !last.optional) {
-            argument.token = before.pop().and_then(|token| token.token);
+        if preceding.last().is_some_and(|last| last.kind == Kind::Token && !last.optional) {
+            argument.token = preceding.pop().and_then(|token| token.token);
         }
         argument
     }

@@ -14,85 +14,89 @@ type ReadDecoder = fn(&mut Reader<'_>) -> Result<Read, DecodeError>;
 type WriteDecoder = fn(&mut Reader<'_>) -> Result<Write, DecodeError>;
 
 /// The encodings of all reads and of all writes, indexed by tag.
-static FORMS: [[Option<CommandEncoding>; 256]; 2] = build(TABLES);
+static ENCODINGS: [[Option<CommandEncoding>; 256]; 2] = build(TABLES);
 
 /// Returns the decoder of the read with this tag.
 pub(crate) fn read(tag: u8) -> Option<ReadDecoder> {
-    match FORMS[0][usize::from(tag)]?.take {
-        Decoder::Read(take) => Some(take),
+    match ENCODINGS[0][usize::from(tag)]?.decoder {
+        Decoder::Read(decode) => Some(decode),
         Decoder::Write(_) => None,
     }
 }
 
 /// Returns the decoder of the write with this tag.
 pub(crate) fn write(tag: u8) -> Option<WriteDecoder> {
-    match FORMS[1][usize::from(tag)]?.take {
-        Decoder::Write(take) => Some(take),
+    match ENCODINGS[1][usize::from(tag)]?.decoder {
+        Decoder::Write(decode) => Some(decode),
         Decoder::Read(_) => None,
     }
 }
 
 /// Returns the cluster version that introduced the read with this tag.
 pub(crate) fn read_level(tag: u8) -> ClusterVersion {
-    FORMS[0][usize::from(tag)].map_or(ClusterVersion::NEWEST, |form| form.level)
+    ENCODINGS[0][usize::from(tag)].map_or(ClusterVersion::NEWEST, |encoding| encoding.since)
 }
 
 /// Returns the cluster version that introduced the write with this tag.
 pub(crate) fn write_level(tag: u8) -> ClusterVersion {
-    FORMS[1][usize::from(tag)].map_or(ClusterVersion::NEWEST, |form| form.level)
+    ENCODINGS[1][usize::from(tag)].map_or(ClusterVersion::NEWEST, |encoding| encoding.since)
 }
 
 /// Returns whether the write with this tag is a long write.
 pub(crate) fn is_long(tag: u8) -> bool {
-    FORMS[1][usize::from(tag)].is_some_and(|form| form.is_long)
+    ENCODINGS[1][usize::from(tag)].is_some_and(|encoding| encoding.is_long)
 }
 
 /// Returns whether the write with this tag belongs to a `denyoom` command.
 pub(crate) fn needs_memory(tag: u8) -> bool {
-    static NEED: LazyLock<[bool; 256]> = LazyLock::new(|| {
-        let mut need = [false; 256];
+    static DENY_OOM: LazyLock<[bool; 256]> = LazyLock::new(|| {
+        let mut deny_oom = [false; 256];
         for (_, entry) in CommandId::all().filter(|(_, entry)| entry.is(Flag::Denyoom)) {
-            for form in [entry.form, entry.other_form].into_iter().flatten() {
-                need[usize::from(form.tag)] |= matches!(form.take, Decoder::Write(_));
+            for encoding in [entry.encoding, entry.other_encoding].into_iter().flatten() {
+                deny_oom[usize::from(encoding.tag)] |=
+                    matches!(encoding.decoder, Decoder::Write(_));
             }
         }
-        need
+        deny_oom
     });
-    NEED[usize::from(tag)]
+    DENY_OOM[usize::from(tag)]
 }
 
 /// Builds the tables. Fails to compile if two types share a tag. Several entries may share a type.
 pub(super) const fn build(tables: &[&[&Entry]]) -> [[Option<CommandEncoding>; 256]; 2] {
-    let mut forms = [[None; 256]; 2];
+    let mut encodings = [[None; 256]; 2];
     let mut table = 0;
     while table < tables.len() {
         let mut at = 0;
         while at < tables[table].len() {
             let entry = tables[table][at];
-            add(&mut forms, entry.form);
-            add(&mut forms, entry.other_form);
+            add(&mut encodings, entry.encoding);
+            add(&mut encodings, entry.other_encoding);
             let mut sub = 0;
             while sub < entry.subcommands.len() {
-                add(&mut forms, entry.subcommands[sub].form);
-                add(&mut forms, entry.subcommands[sub].other_form);
+                add(&mut encodings, entry.subcommands[sub].encoding);
+                add(&mut encodings, entry.subcommands[sub].other_encoding);
                 sub += 1;
             }
             at += 1;
         }
         table += 1;
     }
-    forms
+    encodings
 }
 
-const fn add(forms: &mut [[Option<CommandEncoding>; 256]; 2], form: Option<CommandEncoding>) {
-    let Some(form) = form else { return };
-    let kind = match form.take {
+const fn add(
+    encodings: &mut [[Option<CommandEncoding>; 256]; 2],
+    encoding: Option<CommandEncoding>,
+) {
+    let Some(encoding) = encoding else { return };
+    let kind = match encoding.decoder {
         Decoder::Read(_) => 0,
         Decoder::Write(_) => 1,
     };
-    let place = &mut forms[kind][form.tag as usize];
-    if let Some(other) = place {
-        assert!(same(other.name, form.name), "two commands have the same tag in the log");
+    let slot = &mut encodings[kind][encoding.tag as usize];
+    if let Some(other) = slot {
+        assert!(same(other.name, encoding.name), "two commands have the same tag in the log");
     }
-    *place = Some(form);
+    *slot = Some(encoding);
 }

@@ -11,7 +11,7 @@ fn args(line: &str) -> Vec<Bytes> {
 }
 
 #[test]
-fn every_command_is_found_in_any_case() {
+fn lookup_ignores_case() {
     for entry in all() {
         assert_eq!(lookup(entry.name.as_bytes()).unwrap().name, entry.name);
         assert!(lookup(entry.name.to_uppercase().as_bytes()).is_some());
@@ -33,15 +33,15 @@ fn every_entry_is_documented() {
     for entry in all().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands)) {
         assert!(!entry.summary.is_empty() && !entry.complexity.is_empty(), "{}", entry.name);
         let names = 1 + entry.name.matches('|').count();
-        let takes_some = entry.arity.unsigned_abs() as usize > names;
-        if entry.subcommands.is_empty() && takes_some {
+        let takes_arguments = entry.arity.unsigned_abs() as usize > names;
+        if entry.subcommands.is_empty() && takes_arguments {
             assert!(!entry.syntax.is_empty(), "{}", entry.name);
         }
     }
 }
 
 #[test]
-fn names_and_arity_are_checked_as_when_queueing() {
+fn resolve_checks_name_and_arity() {
     let error = |line: &str| match resolve(&args(line)) {
         Err(Reply::Error(text)) => String::from_utf8(text.to_vec()).unwrap(),
         other => panic!("{line}: {other:?}"),
@@ -61,7 +61,7 @@ fn names_and_arity_are_checked_as_when_queueing() {
 }
 
 #[test]
-fn keys_are_found_in_their_places() {
+fn extracts_keys() {
     let keys = |line: &str| {
         let args = args(line);
         let keys = keys_of(&args).map(|keys| keys.into_iter().cloned().collect::<Vec<_>>());
@@ -89,7 +89,7 @@ fn help_shows_syntax_and_summary() {
 }
 
 #[test]
-fn syntax_becomes_arguments() {
+fn parses_syntax_into_arguments() {
     let bulk = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
     let field = |name: &str, value: Reply| (bulk(name), value);
     let name = |name: &str, kind: &str| vec![field("name", bulk(name)), field("type", bulk(kind))];
@@ -119,25 +119,25 @@ fn syntax_becomes_arguments() {
 
 #[test]
 #[should_panic(expected = "a command is declared twice")]
-fn a_name_that_is_taken_twice_is_found() {
+fn rejects_duplicate_name() {
     index::build(&[strings::COMMANDS, keys::COMMANDS, strings::COMMANDS]);
 }
 
 #[test]
 #[should_panic(expected = "two commands have the same tag in the log")]
-fn a_tag_that_is_taken_twice_is_found() {
+fn rejects_duplicate_tag() {
     command! {
         /// A command that reuses APPEND's tag.
-        write 7 since FIRST: Intruder [key] { key: Bytes }
+        write 7 since FIRST: Duplicate [key] { key: Bytes }
     }
-    impl WriteCommand for Intruder {
+    impl WriteCommand for Duplicate {
         fn execute(&self, _: &mut dyn crate::AccessMut) -> Result<Reply, Reply> {
             Ok(Reply::Nil)
         }
     }
-    const INTRUDER: Entry = Entry::new("intruder", 2, Group::String, "7.0.0")
-        .runs::<Intruder>(|args| Ok(Intruder { key: args.at(1) }.into()));
-    forms::build(&[strings::COMMANDS, &[&INTRUDER]]);
+    const DUPLICATE: Entry = Entry::new("duplicate", 2, Group::String, "7.0.0")
+        .parses_to::<Duplicate>(|args| Ok(Duplicate { key: args.at(1) }.into()));
+    forms::build(&[strings::COMMANDS, &[&DUPLICATE]]);
 }
 
 /// Sample requests for commands that do not accept arbitrary arguments.
@@ -195,26 +195,27 @@ const EXAMPLES: &[&str] = &[
 
 /// COMMAND GETKEYS uses the entry's key specifications, while routing uses the command type.
 #[test]
-fn the_entry_and_the_type_name_the_same_keys() {
+fn key_specs_match_command_keys() {
     let entries = all().flat_map(|entry| std::iter::once(entry).chain(entry.subcommands));
     for entry in entries.filter(|entry| entry.parser.is_some()) {
         let name = entry.name.replace('|', " ");
         let example = EXAMPLES.iter().find(|example| example.starts_with(&format!("{name} ")));
         let request = args(&example.map_or_else(
             || {
-                let more = usize::from(entry.arity.unsigned_abs()) - name.split(' ').count();
-                (0..more).fold(name.clone(), |line, at| format!("{line} {}", at + 1))
+                let argument_count =
+                    usize::from(entry.arity.unsigned_abs()) - name.split(' ').count();
+                (0..argument_count).fold(name.clone(), |line, at| format!("{line} {}", at + 1))
             },
             |example| (*example).to_owned(),
         ));
         let command = parse(&request, 0).unwrap_or_else(|error| {
             panic!("{name} needs an example above: {error:?}");
         });
-        let named =
+        let spec_keys =
             if entry.key_specs.is_empty() { Vec::new() } else { keys_of(&request).unwrap() };
         let mut keys = command.keys();
         keys.retain(|key| split_key(key).0 != SYSTEM_DATABASE);
-        assert_eq!(keys, named, "{name}");
+        assert_eq!(keys, spec_keys, "{name}");
         // Whether a script writes is not known in advance.
         let may_write = entry.is(Flag::Write) || entry.group == Group::Scripting;
         assert!(matches!(command, Parsed::Read(_)) || may_write, "{name}");
@@ -222,7 +223,7 @@ fn the_entry_and_the_type_name_the_same_keys() {
 }
 
 #[test]
-fn keys_stand_behind_words_and_numbers() {
+fn finds_keys_by_keyword_and_numkeys() {
     let keys = |begin, find, line: &str| {
         let request = args(line);
         let spec = KeySpec { flags: "RO", begin, find };
@@ -231,8 +232,8 @@ fn keys_stand_behind_words_and_numbers() {
     // The key specifications of EVAL, XREAD and GEORADIUS.
     let counted = |line| keys(Begin::Index(2), Find::Count { at: 0, first: 1, step: 1 }, line);
     assert_eq!(counted("eval text 2 a b c"), args("a b"));
-    for none in ["eval text 0 a", "eval text -1 a", "eval text x a", "eval text"] {
-        assert!(counted(none).is_empty(), "{none}");
+    for keyless in ["eval text 0 a", "eval text -1 a", "eval text x a", "eval text"] {
+        assert!(counted(keyless).is_empty(), "{none}");
     }
     assert_eq!(counted("eval text 9223372036854775807 a b"), args("a b"));
     let half = Find::Range { last: -1, step: 1, limit: 2 };
@@ -240,6 +241,9 @@ fn keys_stand_behind_words_and_numbers() {
     assert_eq!(streams("xread count 2 streams a b 0 0"), args("a b"));
     assert!(streams("xread count 2").is_empty());
     assert!(streams("xread streams").is_empty());
-    let one = Find::Range { last: 0, step: 1, limit: 0 };
-    assert_eq!(keys(Begin::Keyword("STORE", 6), one, "georadius k 1 1 1 m store to"), args("to"));
+    let single = Find::Range { last: 0, step: 1, limit: 0 };
+    assert_eq!(
+        keys(Begin::Keyword("STORE", 6), single, "georadius k 1 1 1 m store to"),
+        args("to")
+    );
 }

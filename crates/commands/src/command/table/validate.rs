@@ -28,7 +28,7 @@ pub(super) fn keys(entry: &Entry, args: &[Bytes], command: &Parsed) -> Result<()
     // The parser is authoritative on which arguments are keys. A prefix that appears in no argument
     // is the database prefix that we added.
     let reserved: BTreeSet<&Bytes> = args.iter().filter(|argument| is_reserved(argument)).collect();
-    let check_spelled =
+    let check_as_sent =
         |key: &Bytes| check(if reserved.contains(key) { key } else { split_key(key).1 });
-    command.keys().into_iter().try_for_each(check_spelled)
+    command.keys().into_iter().try_for_each(check_as_sent)
 }

@@ -120,12 +120,12 @@ fields!(Decision { id, home, own, held, write, stamp });
 impl Decision {
     /// Decodes the records of the participants' keys.
     pub(crate) fn records(&self) -> Result<BTreeMap<Bytes, Option<Record>>, BadBytes> {
-        let record = |carried: &TransferredValue| {
-            let &TransferredValue { expires, version, .. } = carried;
-            Ok(Record { value: carried.value()?, expires, version })
+        let record = |transferred: &TransferredValue| {
+            let &TransferredValue { expires, version, .. } = transferred;
+            Ok(Record { value: transferred.value()?, expires, version })
         };
-        let read = |(key, carried): &(Bytes, Option<TransferredValue>)| {
-            Ok((key.clone(), carried.as_ref().map(record).transpose()?))
+        let read = |(key, transferred): &(Bytes, Option<TransferredValue>)| {
+            Ok((key.clone(), transferred.as_ref().map(record).transpose()?))
         };
         self.held.iter().map(read).collect()
     }
@@ -134,11 +134,11 @@ impl Decision {
     /// speculatively.
     pub(crate) fn with_effects(&self, commands: Vec<Write>) -> Write {
         let Self { id, home, held, stamp, .. } = self.clone();
-        let foreign: BTreeSet<&Bytes> = held.iter().map(|(key, _)| key).collect();
+        let participant_keys: BTreeSet<&Bytes> = held.iter().map(|(key, _)| key).collect();
         let mut own = Vec::new();
         for command in &commands {
             command.each_key(&mut |key| {
-                if !foreign.contains(key) {
+                if !participant_keys.contains(key) {
                     own.push(key.clone());
                 }
             });
@@ -364,10 +364,10 @@ fn read<T: Field>(reply: &Reply) -> Result<T, BadBytes> {
 /// Decodes a field that spans all of `bytes`.
 pub fn whole<T: Field>(bytes: &Bytes) -> Result<T, BadBytes> {
     let mut reader = Reader::new(bytes);
-    let taken = T::take(&mut reader)
+    let value = T::take(&mut reader)
         .map_err(|error| BadBytes::new(format!("cross-group transaction: {error}")))?;
     if reader.is_empty() {
-        Ok(taken)
+        Ok(value)
     } else {
         Err(BadBytes::new("cross-group transaction: trailing bytes"))
     }

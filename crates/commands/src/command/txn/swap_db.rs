@@ -33,8 +33,8 @@ const KEYS_MAX: u64 = 1 << 17;
 pub(crate) type Databases = [u8; 2];
 
 /// Returns the group-wide lock key with this number, for swapping two databases.
-pub fn still_key(number: u32, [one, other]: Databases) -> Bytes {
-    [STILL, number.to_string().as_bytes(), b"}", &[one, other]].concat().into()
+pub fn still_key(number: u32, [first_db, second_db]: Databases) -> Bytes {
+    [STILL, number.to_string().as_bytes(), b"}", &[first_db, second_db]].concat().into()
 }
 
 /// Returns the databases encoded in a group-wide lock key, or `None` for any other key.
@@ -88,8 +88,8 @@ impl Share {
     }
 
     /// Decodes a share from the value that carries it.
-    pub fn read(carried: &TransferredValue) -> Result<Self, BadBytes> {
-        whole(&carried.form)
+    pub fn read(value: &TransferredValue) -> Result<Self, BadBytes> {
+        whole(&value.form)
     }
 
     /// Charges the memory that [`Share::exchange`] needs: it holds every value of both databases.
@@ -115,28 +115,28 @@ impl Share {
     }
 
     /// Swaps the keys in the share's slots between the two databases.
-    pub fn exchange(&self, state: &mut dyn AccessMut, [one, other]: Databases) {
-        if one == other {
+    pub fn exchange(&self, state: &mut dyn AccessMut, [first_db, second_db]: Databases) {
+        if first_db == second_db {
             return;
         }
         // Earlier versions stored reserved names in other databases. In database 0 they would alias
         // system keys.
-        let stays =
+        let is_reserved_name =
             |key: &Bytes| state.level() >= ClusterVersion::THIRD && is_reserved(split_key(key).1);
         let keys_of = |database| {
             within(state, database, |state| {
                 let mut keys = Vec::new();
                 for &(first, last) in &self.slots {
                     list(state, first, last, &mut |key| {
-                        keys.extend(Some(key).filter(|key| !stays(key)));
+                        keys.extend(Some(key).filter(|key| !is_reserved_name(key)));
                         true
                     });
                 }
                 keys
             })
         };
-        let all = [(keys_of(one), other), (keys_of(other), one)];
-        let (mut moved, told): (Vec<(Bytes, Record)>, _) = (Vec::new(), state.told());
+        let all = [(keys_of(first_db), second_db), (keys_of(second_db), first_db)];
+        let (mut moved, event_count): (Vec<(Bytes, Record)>, _) = (Vec::new(), state.told());
         // Delete all keys before reinserting any, since a name may exist in both databases.
         for (keys, to) in all {
             for key in keys {
@@ -149,7 +149,7 @@ impl Share {
             state.put_value(&key, record.value, record.expires);
         }
         // SWAPDB emits no keyspace notifications.
-        state.take_back(told);
+        state.take_back(event_count);
     }
 }
 
@@ -158,8 +158,9 @@ impl Share {
 pub fn refusal<'a>(shares: impl IntoIterator<Item = &'a Share>) -> Option<Reply> {
     let (mut slots, mut keys) = (0, 0u64);
     for share in shares {
-        let of = |(first, last): &(Slot, Slot)| u32::from(last.get()) + 1 - u32::from(first.get());
-        slots += share.slots.iter().map(of).sum::<u32>();
+        let range_len =
+            |(first, last): &(Slot, Slot)| u32::from(last.get()) + 1 - u32::from(first.get());
+        slots += share.slots.iter().map(range_len).sum::<u32>();
         keys = keys.saturating_add(share.keys);
     }
     if slots < u32::from(SLOTS) {
@@ -173,9 +174,9 @@ pub fn lacked_slots(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if *text == error::SLOTS_MISSING)
 }
 
-fn within<T>(state: &dyn Access, database: u8, look: impl FnOnce(&dyn Access) -> T) -> T {
-    let before = state.choose(Some(database));
-    let found = look(state);
-    state.choose(before);
-    found
+fn within<T>(state: &dyn Access, database: u8, read: impl FnOnce(&dyn Access) -> T) -> T {
+    let previous = state.choose(Some(database));
+    let result = read(state);
+    state.choose(previous);
+    result
 }

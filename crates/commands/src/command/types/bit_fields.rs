@@ -21,7 +21,7 @@ const BITFIELD: Entry = Entry::new("bitfield", -2, Group::Bitmap, "3.2.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RW access update variable_flags", 1, 0, 1)])
     .syntax("key [operation:GET encoding offset|[OVERFLOW overflow] SET encoding offset value|[OVERFLOW overflow] INCRBY encoding offset increment]...")
-    .runs::<BitField>(|args| {
+    .parses_to::<BitField>(|args| {
         let (key, ops) = (args.at(1), steps(&args[2..])?);
         Ok(if only_reads(&ops) { BitFieldRo { key, ops }.into() } else { BitField { key, ops }.into() })
     })
@@ -41,7 +41,7 @@ const BITFIELD_RO: Entry = Entry::new("bitfield_ro", -2, Group::Bitmap, "6.0.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key [encoding_offset:GET encoding offset]...")
-    .runs::<BitFieldRo>(|args| match steps(&args[2..])? {
+    .parses_to::<BitFieldRo>(|args| match steps(&args[2..])? {
         ops if only_reads(&ops) => Ok(BitFieldRo { key: args.at(1), ops }.into()),
         _ => fail(error::BITFIELD_READ_ONLY),
     })
@@ -231,19 +231,19 @@ impl WriteCommand for BitField {
 /// Executes one operation. Returns its reply and, if it wrote, whether the integer changed.
 fn step(value: &mut [u8], op: &BitFieldOp) -> (Reply, Option<bool>) {
     let before = get(value, op);
-    let (wanted, overflow) = match op.action {
+    let (requested, overflow) = match op.action {
         BitFieldAction::Get => return (Reply::Integer(before as i64), None),
         // For an unsigned type, a negative operand is reinterpreted as a huge one.
         BitFieldAction::Set(to, overflow) if op.integer.is_signed() => (i128::from(to), overflow),
         BitFieldAction::Set(to, overflow) => (i128::from(to.cast_unsigned()), overflow),
         BitFieldAction::IncrBy(by, overflow) => (before + i128::from(by), overflow),
     };
-    let Some(after) = fit(wanted, op.integer, overflow) else {
+    let Some(after) = fit(requested, op.integer, overflow) else {
         return (Reply::Nil, None);
     };
     put(value, op, after);
-    let answered = if matches!(op.action, BitFieldAction::Set(..)) { before } else { after };
-    (Reply::Integer(answered as i64), Some(before != after))
+    let result = if matches!(op.action, BitFieldAction::Set(..)) { before } else { after };
+    (Reply::Integer(result as i64), Some(before != after))
 }
 
 /// Fits `number` into the type according to `overflow`. Returns `None` if it overflows under FAIL.
@@ -286,10 +286,10 @@ fn get(value: &[u8], op: &BitFieldOp) -> i128 {
 
 fn put(value: &mut [u8], op: &BitFieldOp, number: i128) {
     let bits = u64::from(op.integer.bits());
-    for place in 0..bits {
-        let at = op.offset + bits - 1 - place;
+    for bit in 0..bits {
+        let at = op.offset + bits - 1 - bit;
         let byte = &mut value[(at / 8) as usize];
-        if number >> place & 1 == 1 {
+        if number >> bit & 1 == 1 {
             *byte |= mask(at);
         } else {
             *byte &= !mask(at);

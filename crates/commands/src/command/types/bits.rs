@@ -22,7 +22,9 @@ const GETBIT: Entry = Entry::new("getbit", 3, Group::Bitmap, "2.2.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key offset")
-    .runs::<GetBit>(|args| Ok(GetBit { key: args.at(1), offset: bit_offset(&args[2])? }.into()))
+    .parses_to::<GetBit>(
+        |args| Ok(GetBit { key: args.at(1), offset: bit_offset(&args[2])? }.into()),
+    )
     .doc("O(1)", "Returns the bit at an offset.");
 
 command! {
@@ -69,7 +71,7 @@ const SETBIT: Entry = Entry::new("setbit", 4, Group::Bitmap, "2.2.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key offset value#")
-    .runs::<SetBit>(setbit)
+    .parses_to::<SetBit>(setbit)
     .doc("O(N) in the length of the value", "Sets or clears the bit at an offset.")
     .differs("Strings are limited to 8 MiB.");
 
@@ -86,9 +88,9 @@ impl WriteCommand for SetBit {
         // The parser bounds the offset by the maximum value size.
         let at = (offset / 8) as usize;
         if old != *bit || at >= before.len() {
-            let mut whole = padded(&before, at + 1);
-            whole[at] = if *bit { whole[at] | mask(*offset) } else { whole[at] & !mask(*offset) };
-            state.put(key, whole.into(), expires);
+            let mut value = padded(&before, at + 1);
+            value[at] = if *bit { value[at] | mask(*offset) } else { value[at] & !mask(*offset) };
+            state.put(key, value.into(), expires);
             state.tell(EventClass::String, "setbit", key);
         }
         Ok(Reply::Integer(i64::from(old)))
@@ -175,7 +177,7 @@ const BITCOUNT: Entry = Entry::new("bitcount", -2, Group::Bitmap, "2.6.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key [index:start end [index_unit:BYTE|BIT]]")
-    .runs::<BitCount>(bitcount)
+    .parses_to::<BitCount>(bitcount)
     .doc("O(N) in the length of the part", "Counts the set bits in a string, or in a range of it.");
 
 command! {
@@ -236,7 +238,7 @@ const BITPOS: Entry = Entry::new("bitpos", -3, Group::Bitmap, "2.8.7")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key bit [index:start [end_index:end [index_unit:BYTE|BIT]]]")
-    .runs::<BitPos>(bitpos)
+    .parses_to::<BitPos>(bitpos)
     .doc("O(N) in the length of the part", "Returns the position of the first set or clear bit.");
 
 command! {
@@ -314,7 +316,7 @@ const BITOP: Entry = Entry::new("bitop", -4, Group::Bitmap, "2.6.0")
     .categories(&[Category::Bitmap])
     .keys(&[KeySpec::new("OW update", 2, 0, 1), KeySpec::new("RO access", 3, -1, 1)])
     .syntax("operation destkey key...")
-    .runs::<BitOp>(bitop)
+    .parses_to::<BitOp>(bitop)
     .doc(
         "O(N) in the length of the longest value",
         "Stores the bitwise AND, OR, XOR or NOT of strings.",
@@ -354,7 +356,8 @@ impl WriteCommand for BitOp {
         // held at a time.
         let mut longest = 0;
         for key in from {
-            longest = longest.max(look_up_string(state, key)?.map_or(0, |one| one.value.len()));
+            longest =
+                longest.max(look_up_string(state, key)?.map_or(0, |record| record.value.len()));
             state.meter().scan(key, longest as u64 / (4 * BYTES_PER_STEP))?;
         }
         if longest == 0 {
@@ -379,14 +382,14 @@ impl WriteCommand for BitOp {
 }
 
 fn combine(operation: BitOperation, result: &mut [u8], operand: &[u8]) {
-    let (beside, beyond) = result.split_at_mut(operand.len());
+    let (overlap, tail) = result.split_at_mut(operand.len());
     match operation {
         BitOperation::And => {
-            combine_words(beside, operand, |one, other| one & other);
-            beyond.fill(0);
+            combine_words(overlap, operand, |a, b| a & b);
+            tail.fill(0);
         }
-        BitOperation::Or => combine_words(beside, operand, |one, other| one | other),
-        BitOperation::Xor => combine_words(beside, operand, |one, other| one ^ other),
+        BitOperation::Or => combine_words(overlap, operand, |a, b| a | b),
+        BitOperation::Xor => combine_words(overlap, operand, |a, b| a ^ b),
         BitOperation::Not => {}
     }
 }

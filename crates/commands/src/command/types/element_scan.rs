@@ -60,22 +60,22 @@ fn options(args: &Args<'_>) -> Result<(Option<Bytes>, u64), Reply> {
 
 /// Executes one scan call, and replies with the next cursor and the matching names.
 ///
-/// `step` maps a cursor and a count to the elements found and the next cursor. `put` appends an
+/// `step` maps a cursor and a count to the elements found and the next cursor. `push_value` appends an
 /// element's value, if it has one, after its name.
 pub(crate) fn scan_reply<N: AsRef<[u8]> + Into<Bytes>, V>(
     meter: Meter<'_>,
     (key, walk): (&[u8], &Walk),
     step: impl FnOnce(u64, usize) -> (Vec<(N, V)>, u64),
-    put: impl Fn(V, &mut Vec<Reply>),
+    push_value: impl Fn(V, &mut Vec<Reply>),
 ) -> Result<Reply, Reply> {
-    let (found, next) = step(walk.cursor, usize::try_from(walk.count).unwrap_or(usize::MAX));
-    let bytes = found.iter().map(|(name, _)| name.as_ref().len()).sum();
-    meter.scan_elements(key, found.len(), bytes)?;
+    let (elements, next) = step(walk.cursor, usize::try_from(walk.count).unwrap_or(usize::MAX));
+    let bytes = elements.iter().map(|(name, _)| name.as_ref().len()).sum();
+    meter.scan_elements(key, elements.len(), bytes)?;
     let mut replies = Vec::new();
-    for (name, value) in found {
+    for (name, value) in elements {
         if glob::selects(meter, walk.pattern.as_deref(), name.as_ref())? {
             replies.push(meter.element(Reply::Bulk(name.into()))?);
-            put(value, &mut replies);
+            push_value(value, &mut replies);
         }
     }
     Ok(answer(next, replies))

@@ -41,7 +41,7 @@ const HDEL: Entry = Entry::new("hdel", -3, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key field...")
-    .runs::<HDel>(|args| Ok(HDel { key: args.at(1), fields: args.from(2) }.into()))
+    .parses_to::<HDel>(|args| Ok(HDel { key: args.at(1), fields: args.from(2) }.into()))
     .doc("O(N) in the number of fields", "Deletes fields from a hash.");
 
 command! {
@@ -54,12 +54,12 @@ impl WriteCommand for HDel {
         let Some((mut hash, expires)) = collection::<Hash>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let gone = self.fields.iter().filter(|field| hash.0.remove(field).is_some()).count();
-        if gone > 0 {
+        let removed = self.fields.iter().filter(|field| hash.0.remove(field).is_some()).count();
+        if removed > 0 {
             state.tell(EventClass::Hash, "hdel", &self.key);
             keep(state, &self.key, &hash, expires);
         }
-        Ok(length(gone))
+        Ok(length(removed))
     }
 
     fn only_frees(&self, _: kontiki_types::LogTime) -> bool {
@@ -72,7 +72,7 @@ const HEXISTS: Entry = Entry::new("hexists", 3, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key field")
-    .runs::<HLook>(|args| look(args, FieldFact::Exists))
+    .parses_to::<HLook>(|args| look(args, FieldFact::Exists))
     .doc("O(1)", "Checks whether a hash has a field.");
 
 const HGET: Entry = Entry::new("hget", 3, Group::Hash, "2.0.0")
@@ -80,7 +80,7 @@ const HGET: Entry = Entry::new("hget", 3, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key field")
-    .runs::<HLook>(|args| look(args, FieldFact::Value))
+    .parses_to::<HLook>(|args| look(args, FieldFact::Value))
     .doc("O(1)", "Returns the value of a hash field.");
 
 const HSTRLEN: Entry = Entry::new("hstrlen", 3, Group::Hash, "3.2.0")
@@ -88,7 +88,7 @@ const HSTRLEN: Entry = Entry::new("hstrlen", 3, Group::Hash, "3.2.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key field")
-    .runs::<HLook>(|args| look(args, FieldFact::Length))
+    .parses_to::<HLook>(|args| look(args, FieldFact::Length))
     .doc("O(1)", "Returns the length of a hash field's value.");
 
 command! {
@@ -139,7 +139,7 @@ const HLEN: Entry = Entry::new("hlen", 2, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key")
-    .runs::<HLen>(|args| Ok(HLen { key: args.at(1) }.into()))
+    .parses_to::<HLen>(|args| Ok(HLen { key: args.at(1) }.into()))
     .doc("O(1)", "Counts the fields of a hash.");
 
 command! {
@@ -162,7 +162,7 @@ const HMGET: Entry = Entry::new("hmget", -3, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key field...")
-    .runs::<HMGet>(|args| Ok(HMGet { key: args.at(1), fields: args.from(2) }.into()))
+    .parses_to::<HMGet>(|args| Ok(HMGet { key: args.at(1), fields: args.from(2) }.into()))
     .doc("O(N) in the number of fields", "Returns the values of several hash fields.");
 
 command! {
@@ -184,7 +184,7 @@ const HGETALL: Entry = Entry::new("hgetall", 2, Group::Hash, "2.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key")
-    .runs::<HGetAll>(|args| all(args, HashPart::Pairs))
+    .parses_to::<HGetAll>(|args| all(args, HashPart::Pairs))
     .doc("O(N) in the number of fields", "Returns all fields of a hash with their values.");
 
 const HKEYS: Entry = Entry::new("hkeys", 2, Group::Hash, "2.0.0")
@@ -193,7 +193,7 @@ const HKEYS: Entry = Entry::new("hkeys", 2, Group::Hash, "2.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key")
-    .runs::<HGetAll>(|args| all(args, HashPart::Fields))
+    .parses_to::<HGetAll>(|args| all(args, HashPart::Fields))
     .doc("O(N) in the number of fields", "Returns all field names of a hash.");
 
 const HVALS: Entry = Entry::new("hvals", 2, Group::Hash, "2.0.0")
@@ -202,7 +202,7 @@ const HVALS: Entry = Entry::new("hvals", 2, Group::Hash, "2.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key")
-    .runs::<HGetAll>(|args| all(args, HashPart::Values))
+    .parses_to::<HGetAll>(|args| all(args, HashPart::Values))
     .doc("O(N) in the number of fields", "Returns all values of a hash.");
 
 command! {
@@ -252,7 +252,7 @@ const HSET: Entry = Entry::new("hset", -4, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key (field_value:field value)...")
-    .runs::<HSet>(|args| set(args, false, "hset"))
+    .parses_to::<HSet>(|args| set(args, false, "hset"))
     .doc("O(N) in the number of fields given", "Sets fields of a hash.");
 
 const HMSET: Entry = Entry::new("hmset", -4, Group::Hash, "2.0.0")
@@ -260,7 +260,7 @@ const HMSET: Entry = Entry::new("hmset", -4, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key (field_value:field value)...")
-    .runs::<HSet>(|args| set(args, true, "hmset"))
+    .parses_to::<HSet>(|args| set(args, true, "hmset"))
     .doc("O(N) in the number of fields given", "Sets fields like HSET, but returns OK.");
 
 command! {
@@ -283,13 +283,13 @@ fn set(args: &Args<'_>, is_silent: bool, command: &str) -> Result<Parsed, Reply>
 
 impl WriteCommand for HSet {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let new = extend(state, &self.key, |hash: &mut Hash| {
+        let added = extend(state, &self.key, |hash: &mut Hash| {
             let is_new =
                 |(field, value): &&(Bytes, Bytes)| hash.0.insert(field, value.clone()).is_none();
             Ok((self.pairs.iter().filter(is_new).count(), true))
         })?;
         state.tell(EventClass::Hash, "hset", &self.key);
-        Ok(if self.is_silent { Reply::Ok } else { length(new) })
+        Ok(if self.is_silent { Reply::Ok } else { length(added) })
     }
 }
 
@@ -298,7 +298,7 @@ const HSETNX: Entry = Entry::new("hsetnx", 4, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key field value")
-    .runs::<HSetNx>(|args| {
+    .parses_to::<HSetNx>(|args| {
         Ok(HSetNx { key: args.at(1), field: args.at(2), value: args.at(3) }.into())
     })
     .doc("O(1)", "Sets a hash field if it does not exist.");
@@ -329,7 +329,7 @@ const HINCRBY: Entry = Entry::new("hincrby", 4, Group::Hash, "2.0.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key field increment")
-    .runs::<HIncrBy>(|args| {
+    .parses_to::<HIncrBy>(|args| {
         Ok(HIncrBy { key: args.at(1), field: args.at(2), by: args.integer(3)? }.into())
     })
     .doc("O(1)", "Increments a hash field by an integer.");
@@ -362,7 +362,7 @@ const HINCRBYFLOAT: Entry = Entry::new("hincrbyfloat", 4, Group::Hash, "2.6.0")
     .categories(&[Category::Hash])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key field increment")
-    .runs::<HIncrByFloat>(|args| match Extended::parse(&args[3]) {
+    .parses_to::<HIncrByFloat>(|args| match Extended::parse(&args[3]) {
         Some(by) if !by.is_finite() => fail("ERR value is NaN or Infinity"),
         Some(by) => Ok(HIncrByFloat { key: args.at(1), field: args.at(2), by }.into()),
         None => fail(error::NOT_A_FLOAT),
@@ -400,7 +400,7 @@ const HSCAN: Entry = Entry::new("hscan", -3, Group::Hash, "2.8.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key cursor [MATCH pattern] [COUNT count]")
-    .runs::<HScan>(|args| {
+    .parses_to::<HScan>(|args| {
         let key = args.at(1);
         walk(args, Kind::Hash, |walk| HScan { key: key.clone(), walk }.into())
     })
@@ -415,8 +415,8 @@ impl ReadCommand for HScan {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
         let step = |cursor, count| hash.0.walk(cursor, count);
-        scan_reply(state.meter(), (&self.key, &self.walk), step, |value, found| {
-            found.push(bulk(value))
+        scan_reply(state.meter(), (&self.key, &self.walk), step, |value, replies| {
+            replies.push(bulk(value))
         })
     }
 }
@@ -427,7 +427,7 @@ const HRANDFIELD: Entry = Entry::new("hrandfield", -2, Group::Hash, "6.2.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key [options:count [WITHVALUES]]")
-    .runs::<HRandField>(random_field)
+    .parses_to::<HRandField>(random_field)
     .doc("O(N) in the number of fields answered", "Returns random fields of a hash.");
 
 command! {
@@ -448,15 +448,15 @@ fn random_field(args: &Args<'_>) -> Result<Parsed, Reply> {
 impl ReadCommand for HRandField {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let hash = look_up::<Hash>(state, &self.key)?.unwrap_or_default();
-        let places = charged_draw(state.meter(), &self.key, &self.draw, hash.0.len())?;
-        let drawn = places.into_iter().filter_map(|at| hash.0.at(at));
+        let indexes = charged_draw(state.meter(), &self.key, &self.draw, hash.0.len())?;
+        let sample = indexes.into_iter().filter_map(|at| hash.0.at(at));
         Ok(match (self.draw.count, self.with_values) {
-            (None, _) => drawn.into_iter().next().map_or(Reply::Nil, |(field, _)| bulk(field)),
+            (None, _) => sample.into_iter().next().map_or(Reply::Nil, |(field, _)| bulk(field)),
             (Some(_), false) => {
-                Reply::Array(state.meter().collect(drawn.map(|(field, _)| bulk(field)))?)
+                Reply::Array(state.meter().collect(sample.map(|(field, _)| bulk(field)))?)
             }
             (Some(_), true) => {
-                let pairs = drawn.map(|(field, value)| (bulk(field), bulk(value)));
+                let pairs = sample.map(|(field, value)| (bulk(field), bulk(value)));
                 Reply::Pairs(state.meter().collect_pairs(pairs)?)
             }
         })

@@ -23,7 +23,7 @@ const PFADD: Entry = Entry::new("pfadd", -2, Group::HyperLogLog, "2.8.9")
     .categories(&[Category::HyperLogLog])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key [element...]")
-    .runs::<PfAdd>(|args| Ok(PfAdd { key: args.at(1), elements: args.from(2) }.into()))
+    .parses_to::<PfAdd>(|args| Ok(PfAdd { key: args.at(1), elements: args.from(2) }.into()))
     .doc("O(1) for each element", "Adds elements to a HyperLogLog.");
 
 command! {
@@ -33,10 +33,10 @@ command! {
 
 /// Decodes the HyperLogLog in a string value.
 fn read(record: &Record<Bytes>) -> Result<HyperLogLog, Reply> {
-    HyperLogLog::read(&record.value).map_err(|unfit| {
-        error::fixed(match unfit {
-            Unfit::Other => error::NO_HYPERLOGLOG,
-            Unfit::Damaged => error::DAMAGED_HYPERLOGLOG,
+    HyperLogLog::read(&record.value).map_err(|error| {
+        error::fixed(match error {
+            Unfit::WrongType => error::NO_HYPERLOGLOG,
+            Unfit::Corrupt => error::DAMAGED_HYPERLOGLOG,
         })
     })
 }
@@ -44,14 +44,14 @@ fn read(record: &Record<Bytes>) -> Result<HyperLogLog, Reply> {
 impl WriteCommand for PfAdd {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let record = string(state, &self.key)?;
-        let mut log = record.as_ref().map(read).transpose()?.unwrap_or_default();
+        let mut sketch = record.as_ref().map(read).transpose()?.unwrap_or_default();
         let mut has_changed = record.is_none();
         for element in &self.elements {
-            has_changed |= log.add(element);
+            has_changed |= sketch.add(element);
         }
         if has_changed {
-            log.touch();
-            state.put(&self.key, log.to_bytes(), record.and_then(|record| record.expires));
+            sketch.touch();
+            state.put(&self.key, sketch.to_bytes(), record.and_then(|record| record.expires));
             state.tell(EventClass::String, "pfadd", &self.key);
         }
         Ok(Reply::Integer(i64::from(has_changed)))
@@ -63,7 +63,7 @@ const PFCOUNT: Entry = Entry::new("pfcount", -2, Group::HyperLogLog, "2.8.9")
     .categories(&[Category::HyperLogLog])
     .keys(&[KeySpec::new("RW access", 1, -1, 1)])
     .syntax("key...")
-    .runs::<PfCount>(|args| Ok(PfCount { keys: args.from(1) }.into()))
+    .parses_to::<PfCount>(|args| Ok(PfCount { keys: args.from(1) }.into()))
     .doc(
         "O(1) for each key",
         "Estimates the cardinality of a HyperLogLog, or of the union of several.",
@@ -77,15 +77,15 @@ command! {
 
 impl ReadCommand for PfCount {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let log = |key| look_up_string(state, key)?.as_ref().map(read).transpose();
+        let sketch = |key| look_up_string(state, key)?.as_ref().map(read).transpose();
         state.meter().work(self.keys.len() as u64 * MERGE_STEPS)?;
         if let [key] = &self.keys[..] {
-            return Ok(number(log(key)?.map_or(0, |log| log.count())));
+            return Ok(number(sketch(key)?.map_or(0, |sketch| sketch.count())));
         }
         let mut values = Vec::new();
         for key in distinct(&self.keys) {
-            if let Some(log) = log(key)? {
-                log.merge_into(&mut values);
+            if let Some(sketch) = sketch(key)? {
+                sketch.merge_into(&mut values);
             }
         }
         Ok(number(estimate(&values)))
@@ -110,7 +110,7 @@ const PFMERGE: Entry = Entry::new("pfmerge", -2, Group::HyperLogLog, "2.8.9")
     .categories(&[Category::HyperLogLog])
     .keys(&[KeySpec::new("RW access insert", 1, 0, 1), KeySpec::new("RO access", 2, -1, 1)])
     .syntax("destkey [sourcekey...]")
-    .runs::<PfMerge>(|args| Ok(PfMerge { to: args.at(1), keys: args.from(2) }.into()))
+    .parses_to::<PfMerge>(|args| Ok(PfMerge { to: args.at(1), keys: args.from(2) }.into()))
     .doc("O(1) for each key", "Merges HyperLogLogs into a destination key.");
 
 command! {
@@ -122,8 +122,8 @@ impl WriteCommand for PfMerge {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         state.meter().work((1 + self.keys.len() as u64) * MERGE_STEPS)?;
         let record = string(state, &self.to)?;
-        let mut log = record.as_ref().map(read).transpose()?.unwrap_or_default();
-        let (mut values, mut is_dense) = (log.values(), !log.is_sparse());
+        let mut sketch = record.as_ref().map(read).transpose()?.unwrap_or_default();
+        let (mut values, mut is_dense) = (sketch.values(), !sketch.is_sparse());
         for key in distinct(&self.keys) {
             if let Some(record) = string(state, key)? {
                 let other = read(&record)?;
@@ -132,10 +132,10 @@ impl WriteCommand for PfMerge {
             }
         }
         if is_dense {
-            log.make_dense();
+            sketch.make_dense();
         }
-        log.merge(&values);
-        state.put(&self.to, log.to_bytes(), record.and_then(|record| record.expires));
+        sketch.merge(&values);
+        state.put(&self.to, sketch.to_bytes(), record.and_then(|record| record.expires));
         state.tell(EventClass::String, "pfadd", &self.to);
         Ok(Reply::Ok)
     }
@@ -146,8 +146,8 @@ const PFDEBUG: Entry = Entry::new("pfdebug", 3, Group::HyperLogLog, "2.8.9")
     .categories(&[Category::HyperLogLog])
     .keys(&[KeySpec::new("RW access", 2, 0, 1)])
     .syntax("subcommand key")
-    .runs::<PfDebug>(debug)
-    .or::<PfToDense>()
+    .parses_to::<PfDebug>(debug)
+    .also::<PfToDense>()
     .doc("O(1)", "Inspects a HyperLogLog's registers: GETREG, DECODE, ENCODING, TODENSE.");
 
 command! {
@@ -211,10 +211,10 @@ fn debugged(state: &dyn Access, key: &[u8]) -> Result<(HyperLogLog, Record<Bytes
 
 impl ReadCommand for PfDebug {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let (log, _) = debugged(state, &self.key)?;
+        let (sketch, _) = debugged(state, &self.key)?;
         Ok(match &self.question {
             PfQuestion::Runs => {
-                let runs = log.runs().ok_or_else(|| error::fixed(error::NOT_SPARSE))?;
+                let runs = sketch.runs().ok_or_else(|| error::fixed(error::NOT_SPARSE))?;
                 let runs = runs.map(|(value, count)| match value {
                     0 if count > 64 => format!("Z:{count}"),
                     0 => format!("z:{count}"),
@@ -222,7 +222,7 @@ impl ReadCommand for PfDebug {
                 });
                 Reply::Bulk(runs.collect::<Vec<_>>().join(" ").into())
             }
-            PfQuestion::Form if log.is_sparse() => Reply::Status(Bytes::from_static(b"sparse")),
+            PfQuestion::Form if sketch.is_sparse() => Reply::Status(Bytes::from_static(b"sparse")),
             PfQuestion::Form => Reply::Status(Bytes::from_static(b"dense")),
             PfQuestion::Unknown { refusal } => return Err(refusal.clone()),
         })
@@ -231,15 +231,15 @@ impl ReadCommand for PfDebug {
 
 impl WriteCommand for PfToDense {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let (mut log, record) = debugged(state, &self.key)?;
-        let is_sparse = log.is_sparse();
+        let (mut sketch, record) = debugged(state, &self.key)?;
+        let is_sparse = sketch.is_sparse();
         if is_sparse {
-            log.make_dense();
-            state.put(&self.key, log.to_bytes(), record.expires);
+            sketch.make_dense();
+            state.put(&self.key, sketch.to_bytes(), record.expires);
         }
         let register = |value: u8| Reply::Integer(value.into());
         Ok(match self.shows_registers {
-            true => Reply::Array(log.values().into_iter().map(register).collect()),
+            true => Reply::Array(sketch.values().into_iter().map(register).collect()),
             false => Reply::Integer(i64::from(is_sparse)),
         })
     }

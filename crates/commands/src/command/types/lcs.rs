@@ -22,14 +22,14 @@ const LCS: Entry = Entry::new("lcs", -3, Group::String, "7.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RO access", 1, 1, 1)])
     .syntax("key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]")
-    .runs::<Lcs>(|args| {
+    .parses_to::<Lcs>(|args| {
         let (first, second) = (args.at(1), args.at(2));
         Ok(match output(args) {
             Ok(output) => Lcs { first, second, output }.into(),
             Err(refusal) => RefusedLcs { first, second, refusal }.into(),
         })
     })
-    .or::<RefusedLcs>()
+    .also::<RefusedLcs>()
     .doc(
         "O(N*M) in the lengths of the two values",
         "Returns the longest common subsequence of two strings.",
@@ -216,11 +216,11 @@ fn indexes(runs: &[LcsMatch], length: i64, min_length: u64, with_length: bool) -
         Reply::Array(vec![reply::length(start), reply::length(start + length - 1)])
     };
     let matches = runs.iter().filter(|run| run.length as u64 >= min_length).map(|run| {
-        let mut found = vec![range(run.first, run.length), range(run.second, run.length)];
+        let mut fields = vec![range(run.first, run.length), range(run.second, run.length)];
         if with_length {
-            found.push(reply::length(run.length));
+            fields.push(reply::length(run.length));
         }
-        Reply::Array(found)
+        Reply::Array(fields)
     });
     let name = |name: &'static str| Reply::Bulk(Bytes::from_static(name.as_bytes()));
     Reply::Map(vec![

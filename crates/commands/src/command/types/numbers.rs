@@ -19,7 +19,7 @@ const DECR: Entry = Entry::new("decr", 2, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key")
-    .runs::<IncrBy>(|args| Ok(IncrBy { key: args.at(1), by: -1 }.into()))
+    .parses_to::<IncrBy>(|args| Ok(IncrBy { key: args.at(1), by: -1 }.into()))
     .doc("O(1)", "Decrements an integer by one.");
 
 const DECRBY: Entry = Entry::new("decrby", 3, Group::String, "1.0.0")
@@ -27,7 +27,7 @@ const DECRBY: Entry = Entry::new("decrby", 3, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key decrement")
-    .runs::<IncrBy>(decrby)
+    .parses_to::<IncrBy>(decrby)
     .doc("O(1)", "Decrements an integer by a given amount.");
 
 fn decrby(args: &Args<'_>) -> Result<Parsed, Reply> {
@@ -42,7 +42,7 @@ const INCR: Entry = Entry::new("incr", 2, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key")
-    .runs::<IncrBy>(|args| Ok(IncrBy { key: args.at(1), by: 1 }.into()))
+    .parses_to::<IncrBy>(|args| Ok(IncrBy { key: args.at(1), by: 1 }.into()))
     .doc("O(1)", "Increments an integer by one.");
 
 const INCRBY: Entry = Entry::new("incrby", 3, Group::String, "1.0.0")
@@ -50,7 +50,7 @@ const INCRBY: Entry = Entry::new("incrby", 3, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key increment")
-    .runs::<IncrBy>(|args| Ok(IncrBy { key: args.at(1), by: args.integer(2)? }.into()))
+    .parses_to::<IncrBy>(|args| Ok(IncrBy { key: args.at(1), by: args.integer(2)? }.into()))
     .doc("O(1)", "Increments an integer by a given amount.");
 
 command! {
@@ -81,7 +81,7 @@ const INCRBYFLOAT: Entry = Entry::new("incrbyfloat", 3, Group::String, "2.6.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key increment%")
-    .runs::<IncrByFloat>(incrbyfloat)
+    .parses_to::<IncrByFloat>(incrbyfloat)
     .doc("O(1)", "Increments a number by a float.");
 
 command! {
@@ -114,8 +114,8 @@ fn incrbyfloat(args: &Args<'_>) -> Result<Parsed, Reply> {
         Some(by) => Ok(IncrByFloat { key: args.at(1), by }.into()),
         // Redis checks the key's type before the increment.
         None => {
-            let refused = error::fixed(error::NOT_A_FLOAT);
-            Ok(if_string(args.at(1), refused.clone(), refused))
+            let error = error::fixed(error::NOT_A_FLOAT);
+            Ok(if_string(args.at(1), error.clone(), error))
         }
     }
 }

@@ -78,16 +78,16 @@ const REPEATED_MAX: i64 = 1 << 20;
 pub(crate) fn charged_draw(
     meter: Meter<'_>,
     key: &[u8],
-    how: &Draw,
+    request: &Draw,
     len: usize,
 ) -> Result<Vec<usize>, Reply> {
-    let drawn = match how.count {
+    let drawn = match request.count {
         Some(count @ ..0) if len > 0 => count.unsigned_abs(),
         count => count.map_or(1, i64::unsigned_abs).min(len as u64),
     };
     meter.hold(drawn * size_of::<usize>() as u64)?;
     meter.scan(key, drawn * ELEMENT_STEPS)?;
-    Ok(draw(how, len))
+    Ok(draw(request, len))
 }
 
 /// Returns the sampled indexes, each below `len`.
@@ -107,18 +107,18 @@ fn draw(draw: &Draw, len: usize) -> Vec<usize> {
 /// Returns `count` distinct, uniformly chosen indexes below `len`, which must exceed `count`.
 fn different(nth: impl Fn(u64) -> usize, count: usize, len: usize) -> Vec<usize> {
     // Rejection sampling slows down as the set fills, so sample the complement if that is smaller.
-    let is_few = count <= len / 2;
-    let wanted = if is_few { count } else { len - count };
-    let (mut drawn, mut order) = (BTreeSet::new(), Vec::new());
+    let is_sparse = count <= len / 2;
+    let target = if is_sparse { count } else { len - count };
+    let (mut indexes, mut order) = (BTreeSet::new(), Vec::new());
     for at in (0..).map(nth) {
-        if drawn.len() == wanted {
+        if indexes.len() == target {
             break;
         }
-        if drawn.insert(at) {
+        if indexes.insert(at) {
             order.push(at);
         }
     }
-    if is_few { order } else { (0..len).filter(|at| !drawn.contains(at)).collect() }
+    if is_sparse { order } else { (0..len).filter(|at| !indexes.contains(at)).collect() }
 }
 
 #[cfg(test)]
@@ -126,15 +126,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_drawn_is_different_unless_repetition_is_allowed() {
+    fn positive_count_samples_without_replacement() {
         for len in [1, 2, 10, 500] {
             for count in [0, 1, 5, len as i64 - 1, len as i64, 1000] {
                 for seed in 0..20 {
                     let drawn = draw(&Draw { count: Some(count), seed }, len);
                     assert_eq!(drawn.len() as i64, count.min(len as i64));
                     assert!(drawn.iter().all(|at| *at < len));
-                    let different: BTreeSet<_> = drawn.iter().collect();
-                    assert_eq!(different.len(), drawn.len());
+                    let distinct: BTreeSet<_> = drawn.iter().collect();
+                    assert_eq!(distinct.len(), drawn.len());
                     let repeated = draw(&Draw { count: Some(-count), seed }, len);
                     assert_eq!(repeated.len() as i64, count);
                 }
@@ -144,13 +144,13 @@ mod tests {
     }
 
     #[test]
-    fn each_element_is_about_as_likely_as_any_other() {
-        let mut times = [0; 10];
+    fn sampling_is_uniform() {
+        let mut counts = [0; 10];
         for seed in 0..10_000 {
             for at in draw(&Draw { count: Some(3), seed }, 10) {
-                times[at] += 1;
+                counts[at] += 1;
             }
         }
-        assert!(times.iter().all(|times| (2700..3300).contains(times)), "{times:?}");
+        assert!(counts.iter().all(|counts| (2700..3300).contains(counts)), "{counts:?}");
     }
 }

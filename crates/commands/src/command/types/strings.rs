@@ -30,7 +30,7 @@ const APPEND: Entry = Entry::new("append", 3, Group::String, "2.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key value")
-    .runs::<Append>(|args| Ok(Append { key: args.at(1), value: args.at(2) }.into()))
+    .parses_to::<Append>(|args| Ok(Append { key: args.at(1), value: args.at(2) }.into()))
     .doc("O(N) in the length of the value", "Appends to a string.")
     .differs("Strings are limited to 8 MiB.");
 
@@ -51,10 +51,10 @@ impl WriteCommand for Append {
         if total > MAX_VALUE_BYTES {
             return Err(error::fixed(error::TOO_LONG));
         }
-        let mut whole = Vec::with_capacity(total);
-        whole.extend_from_slice(&record.value);
-        whole.extend_from_slice(value);
-        state.put(key, whole.into(), record.expires);
+        let mut updated = Vec::with_capacity(total);
+        updated.extend_from_slice(&record.value);
+        updated.extend_from_slice(value);
+        state.put(key, updated.into(), record.expires);
         state.tell(EventClass::String, "append", key);
         Ok(length(total))
     }
@@ -65,7 +65,7 @@ const GET: Entry = Entry::new("get", 2, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key")
-    .runs::<Get>(|args| Ok(Get { key: args.at(1) }.into()))
+    .parses_to::<Get>(|args| Ok(Get { key: args.at(1) }.into()))
     .doc("O(1)", "Returns the string at a key.");
 
 command! {
@@ -88,7 +88,7 @@ const GETDEL: Entry = Entry::new("getdel", 2, Group::String, "6.2.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .syntax("key")
-    .runs::<GetDel>(|args| Ok(GetDel { key: args.at(1) }.into()))
+    .parses_to::<GetDel>(|args| Ok(GetDel { key: args.at(1) }.into()))
     .doc("O(1)", "Returns the string at a key and deletes the key.");
 
 command! {
@@ -113,7 +113,7 @@ const GETEX: Entry = Entry::new("getex", -2, Group::String, "6.2.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key [expiration:EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]")
-    .runs::<GetEx>(getex)
+    .parses_to::<GetEx>(getex)
     .doc("O(1)", "Returns the string at a key and changes its TTL.");
 
 command! {
@@ -171,7 +171,7 @@ const GETRANGE: Entry = Entry::new("getrange", 4, Group::String, "2.4.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key start end")
-    .runs::<GetRange>(getrange)
+    .parses_to::<GetRange>(getrange)
     .doc("O(N) in the length of the answer", "Returns a byte range of a string.");
 
 command! {
@@ -212,7 +212,7 @@ const GETSET: Entry = Entry::new("getset", 3, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key value")
-    .runs::<Set>(|args| Ok(Set { get: true, ..Set::new(args.at(1), args.at(2)) }.into()))
+    .parses_to::<Set>(|args| Ok(Set { get: true, ..Set::new(args.at(1), args.at(2)) }.into()))
     .doc("O(1)", "Sets a string and returns its previous value.");
 
 const MGET: Entry = Entry::new("mget", -2, Group::String, "1.0.0")
@@ -221,7 +221,7 @@ const MGET: Entry = Entry::new("mget", -2, Group::String, "1.0.0")
     .keys(&[KeySpec::new("RO access", 1, -1, 1)])
     .tips(&["request_policy:multi_shard"])
     .syntax("key...")
-    .runs::<MGet>(|args| Ok(MGet { keys: args.from(1) }.into()))
+    .parses_to::<MGet>(|args| Ok(MGet { keys: args.from(1) }.into()))
     .doc("O(N) in the number of keys", "Returns the strings at several keys.");
 
 command! {
@@ -251,7 +251,7 @@ const MSET: Entry = Entry::new("mset", -3, Group::String, "1.0.1")
     .keys(&[KeySpec::new("OW update", 1, -1, 2)])
     .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
     .syntax("(key_value:key value)...")
-    .runs::<MSet>(|args| Ok(MSet { pairs: pairs(args, "mset")? }.into()))
+    .parses_to::<MSet>(|args| Ok(MSet { pairs: pairs(args, "mset")? }.into()))
     .doc("O(N) in the number of keys", "Sets several strings atomically.");
 
 command! {
@@ -276,7 +276,7 @@ const MSETNX: Entry = Entry::new("msetnx", -3, Group::String, "1.0.1")
     .keys(&[KeySpec::new("OW insert", 1, -1, 2)])
     .tips(&["request_policy:multi_shard", "response_policy:agg_min"])
     .syntax("(key_value:key value)...")
-    .runs::<MSetNx>(|args| Ok(MSetNx { pairs: pairs(args, "msetnx")? }.into()))
+    .parses_to::<MSetNx>(|args| Ok(MSetNx { pairs: pairs(args, "msetnx")? }.into()))
     .doc("O(N) in the number of keys", "Sets several strings if none of the keys exists.");
 
 command! {
@@ -317,7 +317,7 @@ const PSETEX: Entry = Entry::new("psetex", 4, Group::String, "2.6.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("OW update", 1, 0, 1)])
     .syntax("key milliseconds value")
-    .runs::<Set>(|args| set_for(args, false, "psetex"))
+    .parses_to::<Set>(|args| set_for(args, false, "psetex"))
     .doc("O(1)", "Sets a string with a TTL in milliseconds.");
 
 const SET: Entry = Entry::new("set", -3, Group::String, "1.0.0")
@@ -325,7 +325,7 @@ const SET: Entry = Entry::new("set", -3, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW access update variable_flags", 1, 0, 1)])
     .syntax("key value [condition:NX|XX] [GET] [expiration:EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]")
-    .runs::<Set>(set)
+    .parses_to::<Set>(set)
     .doc("O(1)", "Sets a key to a string, optionally with a condition or a TTL.");
 
 command! {
@@ -364,8 +364,8 @@ impl WriteCommand for Set {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let Self { key, value, condition, get, expiry } = self;
         // A plain SET is a blind write.
-        let looks = *condition != Condition::Always || *expiry == Expiry::Keep;
-        let before = match (*get, looks) {
+        let needs_previous = *condition != Condition::Always || *expiry == Expiry::Keep;
+        let before = match (*get, needs_previous) {
             (true, _) => {
                 look_up_string(state, key)?;
                 state.get(key)
@@ -386,7 +386,7 @@ impl WriteCommand for Set {
             _ => Reply::Nil,
         };
         if applies {
-            let until = match expiry {
+            let new_expires = match expiry {
                 Expiry::Clear => None,
                 Expiry::Keep => expires,
                 Expiry::Until(deadline) => match ResolvedExpiry::resolve(state, *deadline) {
@@ -404,7 +404,7 @@ impl WriteCommand for Set {
                     ResolvedExpiry::Until(at) => Some(at),
                 },
             };
-            state.put(key, value.clone(), until);
+            state.put(key, value.clone(), new_expires);
             state.tell(EventClass::String, "set", key);
             if matches!(expiry, Expiry::Until(_)) {
                 state.tell(EventClass::Generic, "expire", key);
@@ -449,7 +449,7 @@ const SETEX: Entry = Entry::new("setex", 4, Group::String, "2.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("OW update", 1, 0, 1)])
     .syntax("key seconds value")
-    .runs::<Set>(|args| set_for(args, true, "setex"))
+    .parses_to::<Set>(|args| set_for(args, true, "setex"))
     .doc("O(1)", "Sets a string with a TTL in seconds.");
 
 fn set_for(args: &Args<'_>, seconds: bool, command: &'static str) -> Result<Parsed, Reply> {
@@ -462,7 +462,7 @@ const SETNX: Entry = Entry::new("setnx", 3, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("OW insert", 1, 0, 1)])
     .syntax("key value")
-    .runs::<SetNx>(|args| Ok(SetNx { key: args.at(1), value: args.at(2) }.into()))
+    .parses_to::<SetNx>(|args| Ok(SetNx { key: args.at(1), value: args.at(2) }.into()))
     .doc("O(1)", "Sets a string if the key does not exist.");
 
 command! {
@@ -486,7 +486,7 @@ const SETRANGE: Entry = Entry::new("setrange", 4, Group::String, "2.2.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key offset value")
-    .runs::<SetRange>(setrange)
+    .parses_to::<SetRange>(setrange)
     .doc("O(N) in the length of the value", "Overwrites a string from an offset.")
     .differs("Strings are limited to 8 MiB.");
 
@@ -511,10 +511,10 @@ impl WriteCommand for SetRange {
         let Some(end) = end.filter(|&end| end <= MAX_VALUE_BYTES) else {
             return Err(error::fixed(error::TOO_LONG));
         };
-        let mut whole = padded(&before, end);
-        whole[end - value.len()..end].copy_from_slice(value);
-        let total = whole.len();
-        state.put(key, whole.into(), expires);
+        let mut updated = padded(&before, end);
+        updated[end - value.len()..end].copy_from_slice(value);
+        let total = updated.len();
+        state.put(key, updated.into(), expires);
         state.tell(EventClass::String, "setrange", key);
         Ok(length(total))
     }
@@ -532,7 +532,7 @@ const STRLEN: Entry = Entry::new("strlen", 2, Group::String, "2.2.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key")
-    .runs::<StrLen>(|args| Ok(StrLen { key: args.at(1) }.into()))
+    .parses_to::<StrLen>(|args| Ok(StrLen { key: args.at(1) }.into()))
     .doc("O(1)", "Returns a string's length.");
 
 command! {
@@ -555,7 +555,7 @@ const SUBSTR: Entry = Entry::new("substr", 4, Group::String, "1.0.0")
     .categories(&[Category::String])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key start end")
-    .runs::<GetRange>(getrange)
+    .parses_to::<GetRange>(getrange)
     .doc("O(N) in the length of the answer", "Older name of GETRANGE.");
 
 /// Returns the string at `key` as a reply, or nil if the key is absent.

@@ -27,7 +27,7 @@ pub(super) struct Block {
     /// The number of live entries.
     pub(super) live: usize,
     /// The number of individually deleted entries, which still take up room.
-    pub(super) gone: usize,
+    pub(super) deleted: usize,
     /// The block's size in Redis.
     bytes: usize,
     /// The length-prefixed field names of the first entry. Entries with the same fields take less
@@ -42,14 +42,14 @@ impl Block {
         const FRAME: usize = 7 + 4 * 2;
         let bytes = FRAME + entry.words().step_by(2).map(|field| text_bytes(&field)).sum::<usize>();
         let (id, fields) = (entry.id, fields(entry));
-        let mut block = Self { first: id, last: id, live: 0, gone: 0, bytes, fields };
+        let mut block = Self { first: id, last: id, live: 0, deleted: 0, bytes, fields };
         block.add(entry);
         block
     }
 
     /// Returns whether an entry of `entry_bytes` bytes fits into this block.
     pub(super) fn has_room(&self, entry_bytes: usize) -> bool {
-        self.bytes + entry_bytes < BYTES_MAX && self.live + self.gone < ENTRIES_MAX
+        self.bytes + entry_bytes < BYTES_MAX && self.live + self.deleted < ENTRIES_MAX
     }
 
     pub(super) fn add(&mut self, entry: &Entry) {
@@ -62,7 +62,8 @@ impl Block {
                 + entry.words().map(|word| text_bytes(&word)).sum::<usize>()
         };
         let elements = if has_same_fields { count / 2 + 3 } else { count + 4 };
-        let difference = |own: u64, first: u64| number_bytes(own.wrapping_sub(first).cast_signed());
+        let difference =
+            |part: u64, first: u64| number_bytes(part.wrapping_sub(first).cast_signed());
         self.bytes += words
             + number_bytes(0)
             + difference(entry.id.ms(), self.first.ms())
@@ -84,18 +85,18 @@ impl Stored for Block {
     fn put(&self, out: &mut Vec<u8>) {
         self.first.put(out);
         self.last.put(out);
-        for number in [self.live, self.gone, self.bytes] {
+        for number in [self.live, self.deleted, self.bytes] {
             put_varint(out, number as u64);
         }
         put_blob(out, &self.fields);
     }
 
-    fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes> {
+    fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
         let (first, last) = (Id::take(cursor)?, Id::take(cursor)?);
         let mut number = || cursor.varint().map(|number| number as usize);
-        let (live, gone, bytes) = (number()?, number()?, number()?);
-        let fields = Bytes::copy_from_slice(&take_blob(cursor, form)?);
-        Ok(Self { first, last, live, gone, bytes, fields })
+        let (live, deleted, bytes) = (number()?, number()?, number()?);
+        let fields = Bytes::copy_from_slice(&take_blob(cursor, encoded)?);
+        Ok(Self { first, last, live, deleted, bytes, fields })
     }
 }
 

@@ -39,7 +39,7 @@ pub struct Pending {
     /// The log time of the last delivery.
     pub given: u64,
     /// The delivery count.
-    pub times: i64,
+    pub delivery_count: i64,
 }
 
 /// A consumer in a group.
@@ -85,8 +85,9 @@ impl Group {
 
     /// Returns a copy with the same consumers, but no pending entries.
     pub(super) fn without_pending(&self) -> Self {
-        let idle = |consumer: &Consumer| Consumer { pending: Tree::default(), ..consumer.clone() };
-        let consumers = self.consumers.iter().map(idle).collect();
+        let without_ids =
+            |consumer: &Consumer| Consumer { pending: Tree::default(), ..consumer.clone() };
+        let consumers = self.consumers.iter().map(without_ids).collect();
         Self { pending: Tree::default(), consumers, ..self.clone() }
     }
 
@@ -150,15 +151,15 @@ impl Group {
     /// Adds or replaces a pending entry. Its consumer must exist.
     pub fn set(&mut self, pending: Pending) {
         let id = pending.id;
-        let before = self.get(id).map(|before| before.consumer.clone());
-        if before.as_ref() != Some(&pending.consumer) {
-            if let Some(before) = &before {
-                self.change_ids(before, id, |ids, at| ids.remove(at));
+        let previous = self.get(id).map(|previous| previous.consumer.clone());
+        if previous.as_ref() != Some(&pending.consumer) {
+            if let Some(previous) = &previous {
+                self.change_ids(previous, id, |ids, at| ids.remove(at));
             }
             self.change_ids(&pending.consumer, id, |ids, at| ids.insert(at, id));
         }
         let at = self.place(id);
-        match before {
+        match previous {
             Some(_) => drop(self.pending.replace(at, pending)),
             None => self.pending.insert(at, pending),
         }
@@ -182,7 +183,7 @@ impl Group {
         change: impl FnOnce(&mut Tree<Id>, usize) -> R,
     ) -> Option<R> {
         self.consumers.change(self.consumer_place(consumer), |consumer| {
-            let at = consumer.pending.partition_point(|own| *own < id);
+            let at = consumer.pending.partition_point(|other| *other < id);
             change(&mut consumer.pending, at)
         })
     }
@@ -206,17 +207,17 @@ impl Group {
             pending.id.put(out);
             put_varint(out, self.consumer_place(&pending.consumer) as u64);
             put_varint(out, pending.given);
-            put_varint(out, pending.times.cast_unsigned());
+            put_varint(out, pending.delivery_count.cast_unsigned());
         }
     }
 
-    pub(super) fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes> {
-        let name = Bytes::copy_from_slice(&take_blob(cursor, form)?);
+    pub(super) fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
+        let name = Bytes::copy_from_slice(&take_blob(cursor, encoded)?);
         let last = Id::take(cursor)?;
         let read = cursor.varint()?.checked_sub(1).map(u64::cast_signed);
         let mut consumers = Vec::new();
         for _ in 0..cursor.varint()? {
-            let name = Bytes::copy_from_slice(&take_blob(cursor, form)?);
+            let name = Bytes::copy_from_slice(&take_blob(cursor, encoded)?);
             consumers.push((name, cursor.varint()?, Vec::new()));
         }
         let mut pending = Vec::new();
@@ -227,8 +228,13 @@ impl Group {
                 .get_mut(consumer)
                 .ok_or_else(|| BadBytes::new("stream: pending entry without a consumer"))?;
             ids.push(id);
-            let (given, times) = (cursor.varint()?, cursor.varint()?.cast_signed());
-            pending.push(Pending { id, consumer: consumer.clone(), given, times });
+            let (delivered_at, delivery_count) = (cursor.varint()?, cursor.varint()?.cast_signed());
+            pending.push(Pending {
+                id,
+                consumer: consumer.clone(),
+                given: delivered_at,
+                delivery_count,
+            });
         }
         let consumer = |(name, seen, ids): (Bytes, u64, Vec<Id>)| Consumer {
             name,

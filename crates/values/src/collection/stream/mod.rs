@@ -156,8 +156,8 @@ impl Stream {
                 Keep::Last { count } => (len - removed) as u64 >= count,
                 Keep::From { id } => block.last < id,
             };
-            let is_beyond = limit.is_some_and(|limit| limit > 0 && removed as u64 > limit);
-            if is_enough(len - entries) || is_beyond || !is_old {
+            let exceeds_limit = limit.is_some_and(|limit| limit > 0 && removed as u64 > limit);
+            if is_enough(len - entries) || exceeds_limit || !is_old {
                 break;
             }
             (blocks, entries) = (blocks + 1, removed);
@@ -165,19 +165,19 @@ impl Stream {
         self.blocks.remove_range(0..blocks);
         // An exact trim also removes part of the next block.
         if limit.is_none() {
-            let all = match keep {
+            let total = match keep {
                 Keep::Last { count } => len.saturating_sub(usize::try_from(count).unwrap_or(len)),
                 Keep::From { id } => {
                     self.entries.partition_point_at(id.ms(), |entry| entry.id < id)
                 }
             };
-            let part = all - entries;
+            let part = total - entries;
             if part > 0 {
                 self.blocks.change(0, |block| {
-                    (block.live, block.gone) = (block.live - part, block.gone + part);
+                    (block.live, block.deleted) = (block.live - part, block.deleted + part);
                 });
             }
-            entries = all;
+            entries = total;
         }
         self.remove(0..entries);
         entries
@@ -192,7 +192,7 @@ impl Stream {
         self.remove(at..at + 1);
         let block = self.blocks.partition_point(|block| block.first <= id) - 1;
         let left = self.blocks.change(block, |block| {
-            (block.live, block.gone) = (block.live - 1, block.gone + 1);
+            (block.live, block.deleted) = (block.live - 1, block.deleted + 1);
             block.live
         });
         if left == Some(0) {
@@ -223,18 +223,18 @@ impl Stream {
     pub fn set_group(&mut self, group: Group) {
         let at = self.group_place(&group.name);
         match self.groups.get(at) {
-            Some(own) if own.name == group.name => drop(self.groups.replace(at, group)),
+            Some(existing) if existing.name == group.name => drop(self.groups.replace(at, group)),
             _ => self.groups.insert(at, group),
         }
     }
 
     /// Removes a group. Returns false if it does not exist.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
-        let is_there = self.group(name).is_some();
-        if is_there {
+        let exists = self.group(name).is_some();
+        if exists {
             self.groups.remove(self.group_place(name));
         }
-        is_there
+        exists
     }
 
     fn group_place(&self, name: &[u8]) -> usize {
@@ -300,9 +300,9 @@ impl Collection for Stream {
         "stream"
     }
 
-    fn each_tree(&mut self, each: &mut dyn FnMut(&mut dyn Paged)) {
-        each(&mut self.entries);
-        each(&mut self.blocks);
+    fn each_tree(&mut self, visit: &mut dyn FnMut(&mut dyn Paged)) {
+        visit(&mut self.entries);
+        visit(&mut self.blocks);
     }
 
     /// Encodes the total length of the entries, the roots of the entries and blocks, the stream's
@@ -324,22 +324,22 @@ impl Collection for Stream {
             part.put(out);
             return next;
         }
-        let (mut at, mut begin, mut end, mut bytes) = (0, 0, 0, 0);
+        let (mut at, mut start, mut end, mut bytes) = (0, 0, 0, 0);
         let blocks = self.blocks.iter().filter(|block| {
             let first = at;
             at += block.live;
             if first < from {
-                begin = at;
+                start = at;
                 return false;
             }
             let entries = self.entries.range(first..at);
             bytes += entries.map(Part::bytes).sum::<usize>();
-            let fits = first == begin || bytes <= bytes_max;
+            let fits = first == start || bytes <= bytes_max;
             end = if fits { at } else { end };
             fits
         });
         let blocks = blocks.cloned().collect();
-        let entries = self.entries.range(begin..end.max(begin)).cloned().collect();
+        let entries = self.entries.range(start..end.max(start)).cloned().collect();
         let has_pending_parts = self.has_pending_parts();
         let groups = match from {
             0 if has_pending_parts => self.groups.iter().map(Group::without_pending).collect(),
@@ -347,7 +347,7 @@ impl Collection for Stream {
             _ => Tree::default(),
         };
         Self { entries, blocks, groups, ..self.clone() }.put(out);
-        (end.max(begin) < self.len()).then_some(end).or(has_pending_parts.then_some(PENDING_PARTS))
+        (end.max(start) < self.len()).then_some(end).or(has_pending_parts.then_some(PENDING_PARTS))
     }
 
     fn copied(&self) -> Arc<dyn Collection> {
@@ -360,28 +360,28 @@ impl Typed for Stream {
     const MAY_BE_EMPTY: bool = true;
     const BYTES_MAX: usize = usize::MAX;
 
-    fn take(form: &Bytes) -> Result<Self, BadBytes> {
-        let mut cursor = Cursor::new(form);
+    fn take(encoded: &Bytes) -> Result<Self, BadBytes> {
+        let mut cursor = Cursor::new(encoded);
         let (last, deleted) = (Id::take(&mut cursor)?, Id::take(&mut cursor)?);
         let added = cursor.varint()?;
         let (mut blocks, mut entries, mut bytes) = (Vec::new(), Vec::new(), 0);
         // Ids at or below this one are out of order.
-        let mut before = Id::ZERO;
+        let mut previous = Id::ZERO;
         for _ in 0..cursor.varint()? {
-            let block = Block::take(&mut cursor, form)?;
-            is_in_order(before < block.first)?;
+            let block = Block::take(&mut cursor, encoded)?;
+            is_in_order(previous < block.first)?;
             for _ in 0..block.live {
-                let entry = take_entry(&mut cursor, form, block.first)?;
-                is_in_order(before < entry.id)?;
-                before = entry.id;
+                let entry = take_entry(&mut cursor, encoded, block.first)?;
+                is_in_order(previous < entry.id)?;
+                previous = entry.id;
                 bytes += entry.body.len();
                 entries.push(entry);
             }
-            is_in_order(before <= block.last)?;
-            before = block.last;
+            is_in_order(previous <= block.last)?;
+            previous = block.last;
             blocks.push(block);
         }
-        let groups = take_groups(&mut cursor, form)?;
+        let groups = take_groups(&mut cursor, encoded)?;
         if !cursor.is_empty() {
             return Err(BadBytes::new("stream: trailing bytes"));
         }
@@ -404,9 +404,9 @@ impl Typed for Stream {
         let (entries, blocks) = (pages.tree(trunk)?, pages.tree(trunk)?);
         let (last, deleted) = (Id::take(trunk)?, Id::take(trunk)?);
         let added = trunk.varint()?;
-        let form = Bytes::copy_from_slice(trunk.rest());
-        let mut cursor = Cursor::new(&form);
-        let groups = take_groups(&mut cursor, &form)?;
+        let encoded = Bytes::copy_from_slice(trunk.rest());
+        let mut cursor = Cursor::new(&encoded);
+        let groups = take_groups(&mut cursor, &encoded)?;
         if !cursor.is_empty() {
             return Err(BadBytes::new("stream: trailing bytes"));
         }
@@ -414,9 +414,9 @@ impl Typed for Stream {
     }
 }
 
-fn take_groups(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Tree<Group>, BadBytes> {
+fn take_groups(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Tree<Group>, BadBytes> {
     let count = cursor.varint()?;
-    (0..count).map(|_| Group::take(cursor, form)).collect()
+    (0..count).map(|_| Group::take(cursor, encoded)).collect()
 }
 
 impl Part for Entry {
@@ -435,22 +435,22 @@ impl Stored for Entry {
         put_blob(out, &self.body);
     }
 
-    fn take(cursor: &mut Cursor<'_>, form: &Bytes) -> Result<Self, BadBytes> {
+    fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
         let id = Id::take(cursor)?;
-        Ok(Self { id, body: Bytes::copy_from_slice(&take_blob(cursor, form)?) })
+        Ok(Self { id, body: Bytes::copy_from_slice(&take_blob(cursor, encoded)?) })
     }
 }
 
-fn is_in_order(ids_are: bool) -> Result<(), BadBytes> {
-    ids_are.then_some(()).ok_or_else(|| BadBytes::new("stream: ids out of order"))
+fn is_in_order(is_ordered: bool) -> Result<(), BadBytes> {
+    is_ordered.then_some(()).ok_or_else(|| BadBytes::new("stream: ids out of order"))
 }
 
-fn take_entry(cursor: &mut Cursor<'_>, form: &Bytes, first: Id) -> Result<Entry, BadBytes> {
+fn take_entry(cursor: &mut Cursor<'_>, encoded: &Bytes, first: Id) -> Result<Entry, BadBytes> {
     let ms = first.ms().checked_add(cursor.varint()?);
     let ms = ms.ok_or_else(|| BadBytes::new("stream: id overflow"))?;
     let id = Id::new(ms, cursor.varint()?);
-    let body = take_blob(cursor, form)?;
+    let body = take_blob(cursor, encoded)?;
     // Slicing a small buffer is fine, but don't keep a large one alive.
-    let body = if form.len() > SMALL_BYTES { Bytes::copy_from_slice(&body) } else { body };
+    let body = if encoded.len() > SMALL_BYTES { Bytes::copy_from_slice(&body) } else { body };
     Ok(Entry { id, body })
 }

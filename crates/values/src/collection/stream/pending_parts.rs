@@ -28,10 +28,10 @@ impl Stream {
     /// Returns the part at position `from`, and the position of the next one.
     pub(super) fn pending_part(&self, from: usize) -> (Self, Option<usize>) {
         let (start, mut part) = (from - PENDING_PARTS, Self::default());
-        let (end, mut passed) = (start.saturating_add(PER_PART), 0);
+        let (end, mut offset) = (start.saturating_add(PER_PART), 0);
         for group in self.groups.iter() {
             let count = group.pending().len();
-            let within = |position: usize| position.saturating_sub(passed).min(count);
+            let within = |position: usize| position.saturating_sub(offset).min(count);
             if within(start) < within(end) {
                 let mut slice = Group::new(&group.name, group.last, group.read);
                 for pending in group.pending().range(within(start)..within(end)) {
@@ -40,9 +40,9 @@ impl Stream {
                 }
                 part.set_group(slice);
             }
-            passed += count;
+            offset += count;
         }
-        (part, (end < passed).then(|| PENDING_PARTS + end))
+        (part, (end < offset).then(|| PENDING_PARTS + end))
     }
 
     /// Adds the pending entries of `part`. Adding them twice has no further effect.

@@ -17,7 +17,7 @@ pub(in crate::collection) enum Link<T> {
 #[derive(Debug)]
 pub(in crate::collection) struct Unread<T> {
     node: OnceLock<Arc<Node<T>>>,
-    place: NodeRef,
+    node_ref: NodeRef,
     reader: Arc<dyn Reader<T>>,
 }
 
@@ -35,30 +35,30 @@ pub(in crate::collection) struct NodeRef {
 /// A loader of nodes.
 pub(in crate::collection) trait Reader<T>: Debug + Send + Sync {
     /// Loads a node. Returns an empty leaf if its page cannot be read.
-    fn read(self: Arc<Self>, place: NodeRef) -> Node<T>;
+    fn read(self: Arc<Self>, node_ref: NodeRef) -> Node<T>;
 }
 
 impl<T: Clone> Link<T> {
-    pub(in crate::collection) fn unread(place: NodeRef, reader: Arc<dyn Reader<T>>) -> Self {
-        Self::Unread(Arc::new(Unread { node: OnceLock::new(), place, reader }))
+    pub(in crate::collection) fn unread(node_ref: NodeRef, reader: Arc<dyn Reader<T>>) -> Self {
+        Self::Unread(Arc::new(Unread { node: OnceLock::new(), node_ref, reader }))
     }
 
     pub(in crate::collection) fn get(&self) -> &Arc<Node<T>> {
         match self {
             Self::Read(node) => node,
-            Self::Unread(unread) => {
-                unread.node.get_or_init(|| Arc::new(Arc::clone(&unread.reader).read(unread.place)))
-            }
+            Self::Unread(unread) => unread
+                .node
+                .get_or_init(|| Arc::new(Arc::clone(&unread.reader).read(unread.node_ref))),
         }
     }
 
     /// Returns the node for modification, cloning it first if it is shared.
     pub(in crate::collection) fn own(&mut self) -> &mut Node<T> {
-        let read = Arc::clone(self.get());
-        *self = Self::Read(read);
+        let loaded = Arc::clone(self.get());
+        *self = Self::Read(loaded);
         match self {
             Self::Read(node) => Arc::make_mut(node),
-            Self::Unread(_) => unreachable!("it was read"),
+            Self::Unread(_) => unreachable!("the node was just loaded"),
         }
     }
 

@@ -52,15 +52,15 @@ pub trait Part: Clone {
 pub struct Tree<T> {
     pub(super) root: Child<T>,
     /// The location of the tree's pages, if it has any.
-    pub(super) home: Option<Home>,
+    pub(super) location: Option<Home>,
     /// The next page number to allocate.
     pub(super) next_page: u64,
     /// The pages of removed nodes, to be deleted.
-    pub(super) gone: Vec<u64>,
+    pub(super) freed_pages: Vec<u64>,
     /// Whether nodes were created since the pages were last written.
-    pub(super) has_new: bool,
+    pub(super) has_new_nodes: bool,
     /// Whether all nodes are loaded, or `None` if the tree was never loaded lazily.
-    pub(super) is_read: Option<Arc<AtomicBool>>,
+    pub(super) is_loaded: Option<Arc<AtomicBool>>,
 }
 
 #[derive(Clone, Debug)]
@@ -112,7 +112,14 @@ impl<T> Default for Tree<T> {
 
 impl<T> Tree<T> {
     fn of(root: Child<T>) -> Self {
-        Self { root, home: None, next_page: 0, gone: Vec::new(), has_new: true, is_read: None }
+        Self {
+            root,
+            location: None,
+            next_page: 0,
+            freed_pages: Vec::new(),
+            has_new_nodes: true,
+            is_loaded: None,
+        }
     }
 }
 
@@ -126,8 +133,8 @@ impl<T: Part> Tree<T> {
     }
 
     pub fn get(&self, at: usize) -> Option<&T> {
-        let (leaf, place) = self.root.node.get().leaf(at);
-        leaf.get(place)
+        let (leaf, index) = self.root.node.get().leaf(at);
+        leaf.get(index)
     }
 
     /// Returns the number of leading items for which `is_before` holds. The tree must be
@@ -154,11 +161,11 @@ impl<T: Part> Tree<T> {
             match &**node {
                 Node::Leaf(items) => return before + items.partition_point(is_before),
                 Node::Inner(children) => {
-                    let Some(place) = children.partition_point(&is_left).checked_sub(1) else {
+                    let Some(index) = children.partition_point(&is_left).checked_sub(1) else {
                         return before;
                     };
-                    before += children[..place].iter().map(|child| child.count).sum::<usize>();
-                    node = children[place].node.get();
+                    before += children[..index].iter().map(|child| child.count).sum::<usize>();
+                    node = children[index].node.get();
                 }
             }
         }
@@ -166,18 +173,18 @@ impl<T: Part> Tree<T> {
 
     /// Loads all nodes that are not in memory yet.
     pub(super) fn read_all(&self) {
-        if let Some(is_read) = &self.is_read
-            && !is_read.load(Ordering::Relaxed)
+        if let Some(is_loaded) = &self.is_loaded
+            && !is_loaded.load(Ordering::Relaxed)
         {
             self.root.read_all();
-            is_read.store(true, Ordering::Relaxed);
+            is_loaded.store(true, Ordering::Relaxed);
         }
     }
 
     /// Inserts `item` at index `at`, which may equal the length.
     pub(crate) fn insert(&mut self, at: usize, item: T) {
         debug_assert!(at <= self.len());
-        self.edit(at, true, |items, place| items.insert(place.min(items.len()), item));
+        self.edit(at, true, |items, index| items.insert(index.min(items.len()), item));
     }
 
     pub(crate) fn push(&mut self, item: T) {
@@ -186,13 +193,13 @@ impl<T: Part> Tree<T> {
 
     /// Replaces the item at `at`, and returns the old one.
     pub(crate) fn replace(&mut self, at: usize, item: T) -> Option<T> {
-        self.change(at, |own| std::mem::replace(own, item))
+        self.change(at, |existing| std::mem::replace(existing, item))
     }
 
     /// Calls `change` with the item at `at`, and returns its result, or `None` if the index is out
     /// of bounds.
     pub(crate) fn change<R>(&mut self, at: usize, change: impl FnOnce(&mut T) -> R) -> Option<R> {
-        self.edit(at, false, |items, place| items.get_mut(place).map(change))
+        self.edit(at, false, |items, index| items.get_mut(index).map(change))
     }
 
     fn edit<R>(
@@ -201,8 +208,8 @@ impl<T: Part> Tree<T> {
         inserts: bool,
         edit: impl FnOnce(&mut Vec<T>, usize) -> R,
     ) -> R {
-        let has_new = &mut self.has_new;
-        let (result, right) = self.root.change(|node| node.edit(at, inserts, edit, has_new));
+        let has_new_nodes = &mut self.has_new_nodes;
+        let (result, right) = self.root.change(|node| node.edit(at, inserts, edit, has_new_nodes));
         if let Some(right) = right {
             let left = std::mem::take(&mut self.root);
             self.root = Child::of(Node::Inner(vec![left, right]));
@@ -212,8 +219,8 @@ impl<T: Part> Tree<T> {
 
     /// Removes the item at `at`.
     pub(crate) fn remove(&mut self, at: usize) -> Option<T> {
-        let gone = &mut self.gone;
-        let item = self.root.change(|node| node.remove(at, gone));
+        let freed_pages = &mut self.freed_pages;
+        let item = self.root.change(|node| node.remove(at, freed_pages));
         // Collapse the root while it has at most one child.
         while let Node::Inner(children) = &**self.root.node.get() {
             let only = match children.as_slice() {
@@ -221,7 +228,7 @@ impl<T: Part> Tree<T> {
                 [only] => only.clone(),
                 _ => break,
             };
-            self.gone.extend(self.root.mark.page());
+            self.freed_pages.extend(self.root.mark.page());
             self.root = only;
         }
         item
@@ -261,9 +268,9 @@ impl<T: Part> Child<T> {
     }
 
     fn rank(&self) -> u64 {
-        let known = self.rank.get();
-        if known != Rank::UNKNOWN {
-            return known;
+        let cached = self.rank.get();
+        if cached != Rank::UNKNOWN {
+            return cached;
         }
         let rank = self.node.get().first().map_or(Rank::UNKNOWN, Part::rank);
         self.rank.0.store(rank, Ordering::Relaxed);
@@ -347,57 +354,57 @@ impl<T: Part> Node<T> {
             match node {
                 Self::Leaf(items) => return (items, at),
                 Self::Inner(children) => {
-                    let place;
-                    (place, at) = place_of(children, at);
-                    node = children[place].node.get();
+                    let index;
+                    (index, at) = place_of(children, at);
+                    node = children[index].node.get();
                 }
             }
         }
     }
 
     /// Edits the leaf that contains index `at`. If this node splits, also returns its new right
-    /// sibling. Sets `has_new` if any node was created.
+    /// sibling. Sets `has_new_nodes` if any node was created.
     fn edit<R>(
         &mut self,
         at: usize,
         inserts: bool,
         edit: impl FnOnce(&mut Vec<T>, usize) -> R,
-        has_new: &mut bool,
+        has_new_nodes: &mut bool,
     ) -> (R, Option<Child<T>>) {
         match self {
             Self::Leaf(items) => {
                 let result = edit(items, at);
                 let right = split(items, at).or_else(|| split_heavy(items));
-                *has_new |= right.is_some();
+                *has_new_nodes |= right.is_some();
                 (result, right.map(|items| Child::of(Self::Leaf(items))))
             }
             Self::Inner(children) => {
                 // At a boundary, append to the left child instead of prepending to the right one.
                 let before = usize::from(inserts && at > 0);
-                let (place, within) = place_of(children, at - before);
-                let within = within + before;
-                let (result, other) =
-                    children[place].change(|node| node.edit(within, inserts, edit, has_new));
-                let right = other.and_then(|other| {
-                    children.insert(place + 1, other);
-                    split(children, place + 1)
+                let (index, offset) = place_of(children, at - before);
+                let offset = offset + before;
+                let (result, sibling) =
+                    children[index].change(|node| node.edit(offset, inserts, edit, has_new_nodes));
+                let right = sibling.and_then(|sibling| {
+                    children.insert(index + 1, sibling);
+                    split(children, index + 1)
                 });
                 (result, right.map(|children| Child::of(Self::Inner(children))))
             }
         }
     }
 
-    /// Removes the item at `at`, and adds the pages of removed nodes to `gone`.
-    fn remove(&mut self, at: usize, gone: &mut Vec<u64>) -> Option<T> {
+    /// Removes the item at `at`, and adds the pages of removed nodes to `freed_pages`.
+    fn remove(&mut self, at: usize, freed_pages: &mut Vec<u64>) -> Option<T> {
         match self {
             Self::Leaf(items) => (at < items.len()).then(|| items.remove(at)),
             Self::Inner(children) => {
-                let (place, within) = place_of(children, at);
-                let item = children[place].change(|node| node.remove(within, gone));
-                if children[place].count == 0 {
-                    gone.extend(children.remove(place).mark.page());
-                } else if children[place].node.get().is_thin() {
-                    join(children, place, gone);
+                let (index, offset) = place_of(children, at);
+                let item = children[index].change(|node| node.remove(offset, freed_pages));
+                if children[index].count == 0 {
+                    freed_pages.extend(children.remove(index).mark.page());
+                } else if children[index].node.get().is_thin() {
+                    join(children, index, freed_pages);
                 }
                 item
             }
@@ -407,9 +414,9 @@ impl<T: Part> Node<T> {
 
 /// Returns the child that contains index `at`, or else the last child, and the offset in it.
 fn place_of<T>(children: &[Child<T>], mut at: usize) -> (usize, usize) {
-    for (place, child) in children[..children.len() - 1].iter().enumerate() {
+    for (index, child) in children[..children.len() - 1].iter().enumerate() {
         if at < child.count {
-            return (place, at);
+            return (index, at);
         }
         at -= child.count;
     }
@@ -417,11 +424,11 @@ fn place_of<T>(children: &[Child<T>], mut at: usize) -> (usize, usize) {
 }
 
 /// Splits a node that has overflowed after an insertion at `at`, and returns the right part.
-fn split<P>(places: &mut Vec<P>, at: usize) -> Option<Vec<P>> {
-    let width = places.len();
+fn split<P>(entries: &mut Vec<P>, at: usize) -> Option<Vec<P>> {
+    let width = entries.len();
     (width > WIDTH).then(|| {
         // After an append, leave the left node full.
-        places.split_off(if at == width - 1 { at } else { width / 2 })
+        entries.split_off(if at == width - 1 { at } else { width / 2 })
     })
 }
 
@@ -440,22 +447,22 @@ fn split_heavy<T: Part>(items: &mut Vec<T>) -> Option<Vec<T>> {
 }
 
 /// Merges an underfull node with a neighbour, if the result is small enough.
-fn join<T: Part>(children: &mut Vec<Child<T>>, place: usize, gone: &mut Vec<u64>) {
-    let left = place.min(children.len().saturating_sub(2));
-    let Some([one, two]) = children.get_mut(left..left + 2) else { return };
-    let (left_node, right_node) = (one.node.get(), two.node.get());
+fn join<T: Part>(children: &mut Vec<Child<T>>, index: usize, freed_pages: &mut Vec<u64>) {
+    let left = index.min(children.len().saturating_sub(2));
+    let Some([left_child, right_child]) = children.get_mut(left..left + 2) else { return };
+    let (left_node, right_node) = (left_child.node.get(), right_child.node.get());
     if left_node.width() + right_node.width() > WIDTH * 3 / 4
         || left_node.bytes() + right_node.bytes() > LEAF_BYTES * 3 / 4
         || left_node.is_leaf() != right_node.is_leaf()
     {
         return;
     }
-    let right = std::mem::take(two);
-    gone.extend(right.mark.page());
-    one.change(|node| match (node, right.node.into_node()) {
+    let right = std::mem::take(right_child);
+    freed_pages.extend(right.mark.page());
+    left_child.change(|node| match (node, right.node.into_node()) {
         (Node::Leaf(items), Node::Leaf(others)) => items.extend(others),
         (Node::Inner(children), Node::Inner(others)) => children.extend(others),
-        _ => unreachable!("nodes of one height"),
+        _ => unreachable!("siblings have the same height"),
     });
     children.remove(left + 1);
 }
@@ -507,8 +514,8 @@ impl<'a, T: Part> Iterator for Items<'a, T> {
             return None;
         }
         if self.front.is_empty() {
-            let (leaf, place) = self.tree.root.node.get().leaf(self.range.start);
-            self.front = leaf.get(place..).unwrap_or_default();
+            let (leaf, index) = self.tree.root.node.get().leaf(self.range.start);
+            self.front = leaf.get(index..).unwrap_or_default();
         }
         self.range.start += 1;
         let (first, rest) = self.front.split_first()?;
@@ -528,8 +535,8 @@ impl<T: Part> DoubleEndedIterator for Items<'_, T> {
         }
         self.range.end -= 1;
         if self.back.is_empty() {
-            let (leaf, place) = self.tree.root.node.get().leaf(self.range.end);
-            self.back = leaf.get(..=place).unwrap_or_default();
+            let (leaf, index) = self.tree.root.node.get().leaf(self.range.end);
+            self.back = leaf.get(..=index).unwrap_or_default();
         }
         let (last, rest) = self.back.split_last()?;
         self.back = rest;
@@ -566,15 +573,15 @@ mod tests {
     }
 
     #[test]
-    fn it_does_what_a_list_does_and_copies_stay_as_they_were() {
+    fn matches_vec_model_and_preserves_clones() {
         for seed in 0..20 {
-            let mut choice = Choice(seed);
+            let mut rng = Choice(seed);
             let (mut tree, mut model) = (Tree::default(), Vec::new());
             let mut copies = Vec::new();
             for step in 0..3000_u32 {
                 // The tree grows at first, and shrinks to nothing by the end.
-                let grows = choice.below(3000) > step as usize;
-                let at = choice.below(model.len() + usize::from(grows));
+                let grows = rng.below(3000) > step as usize;
+                let at = rng.below(model.len() + usize::from(grows));
                 if grows {
                     let at = if seed % 3 == 0 { model.len() } else { at };
                     tree.insert(at, step);
@@ -583,7 +590,7 @@ mod tests {
                     assert_eq!(tree.remove(at), Some(model.remove(at)));
                 }
                 if let Some(last) = model.len().checked_sub(1) {
-                    let at = choice.below(last);
+                    let at = rng.below(last);
                     let before = std::mem::replace(&mut model[at], step);
                     assert_eq!(tree.replace(at, step), Some(before));
                     assert_eq!(tree.get(at), Some(&step));
@@ -599,15 +606,15 @@ mod tests {
     }
 
     #[test]
-    fn ranges_are_read_from_both_ends_and_removed() {
-        let mut choice = Choice(5);
+    fn iterates_and_removes_ranges() {
+        let mut rng = Choice(5);
         for length in [0, 1, 31, 32, 33, 700, 5000] {
             let model: Vec<u32> = (0..length).collect();
             let tree: Tree<u32> = model.iter().copied().collect();
             check(&tree, &model);
             for _ in 0..30 {
-                let start = choice.below(model.len() + 1);
-                let range = start..start + choice.below(model.len() - start + 1);
+                let start = rng.below(model.len() + 1);
+                let range = start..start + rng.below(model.len() - start + 1);
                 let (mut items, mut rest) = (tree.range(range.clone()), &model[range.clone()]);
                 while let Some((first, others)) = rest.split_first() {
                     assert_eq!(items.len(), rest.len());
@@ -628,7 +635,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ordered_is_found_by_its_order() {
+    fn finds_partition_point() {
         let tree: Tree<u32> = (0..2000).map(|number| number * 2).collect();
         for number in 0..4010 {
             let expected = number.min(4000_u32).div_ceil(2) as usize;

@@ -373,7 +373,7 @@ fn encoded(command: &Parsed) -> Vec<u8> {
 }
 
 #[test]
-fn every_command_survives_its_bytes() {
+fn commands_round_trip() {
     for command in samples() {
         let bytes = Bytes::from(encoded(&command));
         let decoded = match &command {
@@ -385,25 +385,30 @@ fn every_command_survives_its_bytes() {
 }
 
 #[test]
-fn every_kind_of_write_and_read_is_among_the_samples() {
+fn samples_cover_every_tag() {
     let tags = |writes: bool| -> std::collections::BTreeSet<u8> {
-        let of_kind = |command: &Parsed| matches!(command, Parsed::Write(_)) == writes;
-        samples().iter().filter(|command| of_kind(command)).map(|one| encoded(one)[1]).collect()
+        let matches_kind = |command: &Parsed| matches!(command, Parsed::Write(_)) == writes;
+        samples()
+            .iter()
+            .filter(|command| matches_kind(command))
+            .map(|sample| encoded(sample)[1])
+            .collect()
     };
     // A known tag never yields `UnknownTag`, whatever follows it.
-    let known = |of: fn(&Bytes) -> Option<DecodeError>| -> std::collections::BTreeSet<u8> {
-        let is_known = |tag: &u8| {
-            let found = of(&Bytes::from(vec![VERSION, *tag]));
-            !matches!(found, Some(DecodeError::UnknownTag { what: "read" | "write", .. }))
+    let known =
+        |decode_error: fn(&Bytes) -> Option<DecodeError>| -> std::collections::BTreeSet<u8> {
+            let is_known = |tag: &u8| {
+                let error = decode_error(&Bytes::from(vec![VERSION, *tag]));
+                !matches!(error, Some(DecodeError::UnknownTag { what: "read" | "write", .. }))
+            };
+            (0..=255).filter(is_known).collect()
         };
-        (0..=255).filter(is_known).collect()
-    };
     assert_eq!(tags(true), known(|bytes| Write::decode(bytes).err()));
     assert_eq!(tags(false), known(|bytes| Read::decode(bytes).err()));
 }
 
 #[test]
-fn every_reply_survives_its_bytes() {
+fn replies_round_trip() {
     for reply in replies() {
         let mut bytes = Vec::new();
         reply.encode(&mut bytes);
@@ -413,7 +418,7 @@ fn every_reply_survives_its_bytes() {
 
 /// Logs on disk use this format, so these bytes must never change.
 #[test]
-fn the_bytes_are_the_ones_on_disk() {
+fn encoding_is_stable() {
     let hex = |command: &Parsed| -> String {
         encoded(command).iter().map(|byte| format!("{byte:02x}")).collect()
     };
@@ -430,33 +435,33 @@ fn the_bytes_are_the_ones_on_disk() {
 }
 
 #[test]
-fn another_version_is_named() {
+fn rejects_unknown_version() {
     let bytes = Bytes::from_static(&[2, 1, 0, 0]);
     assert_eq!(Write::decode(&bytes), Err(DecodeError::UnknownVersion { found: 2 }));
     assert_eq!(Write::decode(&Bytes::new()), Err(DecodeError::Truncated));
 }
 
 #[test]
-fn what_follows_the_last_field_is_refused() {
+fn rejects_trailing_bytes() {
     let mut bytes = encoded(&parsed("GET k"));
     bytes.push(0);
     assert_eq!(Read::decode(&bytes.into()), Err(DecodeError::Trailing { count: 1 }));
 }
 
 #[test]
-fn claimed_lengths_reserve_nothing() {
+fn huge_lengths_do_not_allocate() {
     let huge = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01];
     for head in [&[VERSION, 3][..], &[VERSION, 4], &[VERSION, 1, 8]] {
         let bytes = Bytes::from([head, &huge].concat());
         assert_eq!(Read::decode(&bytes), Err(DecodeError::Truncated));
     }
-    let beyond = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02];
-    let bytes = Bytes::from([&[VERSION, 3][..], &beyond].concat());
+    let overflowing = [0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x02];
+    let bytes = Bytes::from([&[VERSION, 3][..], &overflowing].concat());
     assert_eq!(Read::decode(&bytes), Err(DecodeError::NumberTooLarge));
 }
 
 #[test]
-fn nesting_ends() {
+fn rejects_deep_nesting() {
     let mut bytes = vec![VERSION];
     bytes.extend([8, 1].repeat(100_000));
     assert_eq!(Reply::decode(&bytes.into()), Err(DecodeError::TooDeep));
@@ -467,7 +472,7 @@ fn nesting_ends() {
 }
 
 #[test]
-fn strings_are_slices_of_the_input() {
+fn decoding_is_zero_copy() {
     let bytes = Bytes::from(encoded(&parsed("SET key value")));
     let set = Write::decode(&bytes).unwrap();
     let Set { value, .. } = set.data().unwrap();
@@ -480,13 +485,13 @@ fn check(bytes: Vec<u8>) {
     let bytes = Bytes::from(bytes);
     if let Ok(write) = Write::decode(&bytes) {
         let bytes = encoded(&Parsed::Write(write));
-        let again = Write::decode(&bytes.clone().into()).unwrap();
-        assert_eq!(encoded(&Parsed::Write(again)), bytes);
+        let decoded = Write::decode(&bytes.clone().into()).unwrap();
+        assert_eq!(encoded(&Parsed::Write(decoded)), bytes);
     }
     if let Ok(read) = Read::decode(&bytes) {
         let bytes = encoded(&Parsed::Read(read));
-        let again = Read::decode(&bytes.clone().into()).unwrap();
-        assert_eq!(encoded(&Parsed::Read(again)), bytes);
+        let decoded = Read::decode(&bytes.clone().into()).unwrap();
+        assert_eq!(encoded(&Parsed::Read(decoded)), bytes);
     }
     let encoded = |reply: &Reply| {
         let mut bytes = Vec::new();
@@ -501,23 +506,23 @@ fn check(bytes: Vec<u8>) {
 
 proptest! {
     #[test]
-    fn any_bytes_decode_or_are_refused(mut bytes: Vec<u8>, tag in 0_u8..24) {
+    fn arbitrary_bytes_do_not_panic(mut bytes: Vec<u8>, tag in 0_u8..24) {
         check(bytes.clone());
         bytes.splice(..0, [VERSION, tag]);
         check(bytes);
     }
 
     #[test]
-    fn damaged_commands_decode_or_are_refused(
+    fn corrupt_commands_do_not_panic(
         sample: prop::sample::Index,
-        places in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
+        corruptions in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
         keep: prop::sample::Index,
         cut: bool,
     ) {
         let samples = samples();
         let mut bytes = encoded(sample.get(&samples));
-        for (place, byte) in places {
-            *place.get_mut(&mut bytes) = byte;
+        for (position, byte) in corruptions {
+            *position.get_mut(&mut bytes) = byte;
         }
         if cut {
             bytes.truncate(keep.index(bytes.len()));
@@ -526,7 +531,7 @@ proptest! {
     }
 
     #[test]
-    fn numbers_survive(unsigned: u64, signed: i64) {
+    fn integers_round_trip(unsigned: u64, signed: i64) {
         let mut bytes = vec![VERSION];
         unsigned.put(&mut bytes);
         prop_assert_eq!(decode::<u64>(&bytes.into()), Ok(unsigned));
@@ -537,7 +542,7 @@ proptest! {
 }
 
 #[test]
-fn a_list_of_commands_takes_what_they_take_in_an_exec() {
+fn command_list_size_matches_exec() {
     let mut list = CommandList::default();
     // Few enough that their count encodes as one byte.
     let commands: Vec<Parsed> = REQUESTS.iter().take(100).map(|line| parsed(line)).collect();

@@ -13,7 +13,7 @@ fn check(first: &str, second: &str, expected: &str) {
 }
 
 #[test]
-fn sums_as_redis_prints_them() {
+fn sums_match_redis() {
     check("0", "10.50", "10.5");
     check("10.5", "0.1", "10.6");
     check("10.50", "-10.5", "0");
@@ -28,7 +28,7 @@ fn sums_as_redis_prints_them() {
 }
 
 #[test]
-fn only_numbers_are_read() {
+fn rejects_malformed_input() {
     for text in
         ["", " 1", "1 ", "1e", "e1", ".", "-", "+-1", "nan", "1e5000", "1e-5000", "0x", "1_0"]
     {
@@ -40,24 +40,24 @@ fn only_numbers_are_read() {
 }
 
 #[test]
-fn the_infinite_has_no_sum() {
+fn rejects_non_finite_sums() {
     assert_eq!(parsed("inf").checked_add(parsed("1")), None);
     let largest = parsed("1.1e4932");
     assert_eq!(largest.checked_add(largest), None);
 }
 
 #[test]
-fn bytes_bring_back_the_number_and_nothing_else() {
+fn bytes_round_trip() {
     for text in ["0", "-0", "1", "-1.5", "1e4932", "1e-4940", "inf", "-inf"] {
         let number = parsed(text);
         assert_eq!(Extended::from_bytes(&number.to_bytes()), Some(number), "{text}");
     }
-    assert_eq!(Extended::from_bytes(&[0; 11]), None, "not in the one form of zero");
+    assert_eq!(Extended::from_bytes(&[0; 11]), None, "non-canonical zero");
     assert_eq!(Extended::from_bytes(&[2; 11]), None);
 }
 
 #[test]
-fn round_trips_through_text_where_doubles_do() {
+fn text_round_trips() {
     for number in [0.5_f64, 1.25, 1e15, 123_456.75, -0.0625] {
         let text = number.to_string();
         assert_eq!(parsed(&text).format(), text.as_bytes());

@@ -24,15 +24,15 @@ pub(super) fn dump(libraries: &Libraries) -> Bytes {
 /// # Errors
 /// The error reply for a malformed payload.
 pub(crate) fn codes(dump: &Bytes) -> Result<Vec<Bytes>, Reply> {
-    let wrong = || error::fixed("ERR DUMP payload version or checksum are wrong");
-    let mut rest = rdb::open(dump).ok_or_else(wrong)?;
+    let invalid_payload = || error::fixed("ERR DUMP payload version or checksum are wrong");
+    let mut reader = rdb::open(dump).ok_or_else(invalid_payload)?;
     let mut codes = Vec::new();
-    while !rest.is_empty() {
-        if rest.byte().ok() != Some(LIBRARY) {
+    while !reader.is_empty() {
+        if reader.byte().ok() != Some(LIBRARY) {
             return Err(error::fixed("ERR given type is not a function"));
         }
         let failed = |_| error::fixed("ERR failed loading the given functions payload");
-        codes.push(rest.string().map_err(failed)?);
+        codes.push(reader.string().map_err(failed)?);
     }
     Ok(codes)
 }

@@ -47,7 +47,7 @@ pub const FLAGS: [&str; 5] =
 impl Function {
     /// Returns whether the function declares `flag`.
     pub fn is(&self, flag: &str) -> bool {
-        self.flags().any(|own| own == flag)
+        self.flags().any(|declared| declared == flag)
     }
 
     /// Returns the declared flags.
@@ -124,15 +124,15 @@ pub(crate) fn with_function(state: &dyn Access, name: &[u8]) -> Option<Library> 
 
 /// Writes back the libraries obtained from [`all`].
 pub(super) fn keep(state: &mut dyn AccessMut, libraries: &Libraries) -> Result<(), Reply> {
-    let mut kept = Hash::default();
+    let mut hash = Hash::default();
     for (name, library) in libraries {
-        kept.0.insert(name, library.to_bytes());
+        hash.0.insert(name, library.to_bytes());
     }
-    typed::fits(&kept)?;
+    typed::fits(&hash)?;
     if libraries.is_empty() {
         state.remove(&FUNCTIONS_KEY);
     } else {
-        typed::keep(state, &FUNCTIONS_KEY, &kept, None);
+        typed::keep(state, &FUNCTIONS_KEY, &hash, None);
     }
     Ok(())
 }
@@ -214,7 +214,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn libraries_survive_their_stored_form_and_a_dump(
+        fn library_round_trips_through_storage_and_dump(
             name: Text,
             code: Text,
             functions in prop::collection::vec(any::<(Text, Option<Text>, u8)>(), 0..4),
@@ -234,16 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn the_key_is_in_the_database_of_the_system() {
+    fn key_is_in_system_database() {
         assert_eq!(FUNCTIONS_KEY, key_in(SYSTEM_DATABASE, b"functions"));
     }
 
     #[test]
-    fn the_first_line_is_read_as_by_redis() {
+    fn parses_shebang_like_redis() {
         let read = |text: &'static str| header(&Bytes::from_static(text.as_bytes()));
-        let known = Ok((Bytes::from_static(b"a"), Bytes::from_static(b"\nx")));
+        let expected_header = Ok((Bytes::from_static(b"a"), Bytes::from_static(b"\nx")));
         for text in ["#!lua name=a\nx", "#!LUA  Name='a' \nx", "#!lua \"name=a\"\nx"] {
-            assert_eq!(read(text), known, "{text}");
+            assert_eq!(read(text), expected_header, "{text}");
         }
         for (text, expected) in [
             ("return 1", "Missing library metadata"),

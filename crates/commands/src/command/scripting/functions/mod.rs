@@ -36,8 +36,8 @@ const FCALL: Entry = Entry::new("fcall", -3, Group::Scripting, "7.0.0")
     .categories(&[Category::Scripting])
     .keys(&[counted("RW access update")])
     .syntax("function numkeys [key...] [arg...]")
-    .runs::<Fcall>(|args| call(args, false))
-    .or::<RefusedCall>()
+    .parses_to::<Fcall>(|args| call(args, false))
+    .also::<RefusedCall>()
     .doc("as the function", "Calls a function.")
     .differs(DIFFERS);
 
@@ -46,8 +46,8 @@ const FCALL_RO: Entry = Entry::new("fcall_ro", -3, Group::Scripting, "7.0.0")
     .categories(&[Category::Scripting])
     .keys(&[counted("RO access")])
     .syntax("function numkeys [key...] [arg...]")
-    .runs::<Fcall>(|args| call(args, true))
-    .or::<KeepLibraries>()
+    .parses_to::<Fcall>(|args| call(args, true))
+    .also::<KeepLibraries>()
     .doc("as the function", "Calls a read-only function.")
     .differs(DIFFERS);
 
@@ -59,14 +59,14 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
             .syntax("library-name")
-            .runs::<FunctionDelete>(|args| {
+            .parses_to::<FunctionDelete>(|args| {
                 Ok(FunctionDelete { home: Home, name: args.at(2), is_repeated: false }.into())
             })
             .doc("O(N) in the size of all libraries", "Deletes a library and its functions."),
         Entry::new("function|dump", 2, Group::Scripting, "7.0.0")
             .flags(&[Flag::Noscript])
             .categories(&[Category::Scripting])
-            .runs::<FunctionDump>(|_| Ok(FunctionDump { home: Home }.into()))
+            .parses_to::<FunctionDump>(|_| Ok(FunctionDump { home: Home }.into()))
             .doc(
                 "O(N) in the size of all libraries",
                 "Serialises all libraries for FUNCTION RESTORE.",
@@ -76,7 +76,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
             .syntax("[async:ASYNC|SYNC]")
-            .runs::<FunctionFlush>(|args| match args.get(2) {
+            .parses_to::<FunctionFlush>(|args| match args.get(2) {
                 _ if args.len() > 3 => Err(error::wrong_subcommand("function", &args[1])),
                 Some(word) if !is(word, "SYNC") && !is(word, "ASYNC") => {
                     fail("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")
@@ -92,7 +92,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
             .flags(&[Flag::Noscript, Flag::AllowBusy])
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
-            .runs::<FunctionKill>(|_| Ok(FunctionKill { home: Home }.into()))
+            .parses_to::<FunctionKill>(|_| Ok(FunctionKill { home: Home }.into()))
             .doc("O(1)", "Kills long-running functions.")
             .differs(
                 "A function can be killed even after it has written. None of its writes then take \
@@ -103,22 +103,22 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
             .categories(&[Category::Scripting])
             .tips(&["nondeterministic_output_order"])
             .syntax("[LIBRARYNAME library-name-pattern] [WITHCODE]")
-            .runs::<FunctionList>(list)
-            .or::<LibrariesOf>()
+            .parses_to::<FunctionList>(list)
+            .also::<LibrariesOf>()
             .doc("O(N) in the size of all libraries", "Lists libraries and their functions."),
         Entry::new("function|load", -3, Group::Scripting, "7.0.0")
             .flags(&[Flag::Write, Flag::Denyoom, Flag::Noscript])
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
             .syntax("[REPLACE] function-code")
-            .runs::<FunctionLoad>(load)
+            .parses_to::<FunctionLoad>(load)
             .doc("O(N) in the size of all libraries", "Loads a library and returns its name."),
         Entry::new("function|restore", -3, Group::Scripting, "7.0.0")
             .flags(&[Flag::Write, Flag::Denyoom, Flag::Noscript])
             .categories(&[Category::Scripting])
             .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
             .syntax("serialized-value [policy:FLUSH|APPEND|REPLACE]")
-            .runs::<FunctionRestore>(restore)
+            .parses_to::<FunctionRestore>(restore)
             .doc(
                 "O(N) in the size of all libraries",
                 "Loads libraries from a FUNCTION DUMP payload.",
@@ -131,7 +131,7 @@ const FUNCTION: Entry = Entry::new("function", -2, Group::Scripting, "7.0.0")
                 "request_policy:all_shards",
                 "response_policy:special",
             ])
-            .runs::<FunctionStats>(|_| Ok(FunctionStats { home: Home }.into()))
+            .parses_to::<FunctionStats>(|_| Ok(FunctionStats { home: Home }.into()))
             .doc(
                 "O(N) in the size of all libraries",
                 "Returns library and function counts, and any long-running function.",
@@ -264,18 +264,18 @@ pub(crate) const NOT_FOUND: &str = "ERR Function not found";
 
 fn call(args: &Args<'_>, only_reads: bool) -> Result<Parsed, Reply> {
     let function = args.at(1);
-    let refused = |text| {
+    let reject = |text| {
         let refusal = error::fixed(text);
         Ok(RefusedCall { home: Home, function: function.clone(), refusal }.into())
     };
     let Some(keys) = text::parse_i64(&args[2]) else {
-        return refused("ERR Bad number of keys provided");
+        return reject("ERR Bad number of keys provided");
     };
     if keys > args.len() as i64 - 3 {
-        return refused(error::TOO_MANY_KEYS);
+        return reject(error::TOO_MANY_KEYS);
     }
     let Ok(keys) = usize::try_from(keys) else {
-        return refused("ERR Number of keys can't be negative");
+        return reject("ERR Number of keys can't be negative");
     };
     let (keys, args) = (args[3..3 + keys].to_vec(), args[3 + keys..].to_vec());
     Ok(Fcall { function, keys, args, only_reads, database: 0, library: None, user: None }.into())
@@ -356,36 +356,36 @@ impl WriteCommand for FunctionStats {
 
 impl WriteCommand for KeepLibraries {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let mut kept = if self.flushes { Default::default() } else { all(state) };
+        let mut libraries = if self.flushes { Default::default() } else { all(state) };
         for Library { name, .. } in &self.libraries {
-            if kept.remove(name).is_some() && !self.replaces {
+            if libraries.remove(name).is_some() && !self.replaces {
                 return Err(error::made(&[b"ERR Library ", name, b" already exists"]));
             }
         }
         for library in &self.libraries {
             let is_taken = |function: &&Function| {
-                kept.values().any(|other| other.function(&function.name).is_some())
+                libraries.values().any(|other| other.function(&function.name).is_some())
             };
             if let Some(function) = library.functions.iter().find(is_taken) {
                 return Err(error::made(&[b"ERR Function ", &function.name, b" already exists"]));
             }
-            kept.insert(library.name.clone(), library.clone());
+            libraries.insert(library.name.clone(), library.clone());
         }
-        library::keep(state, &kept)?;
+        library::keep(state, &libraries)?;
         Ok(Reply::Ok)
     }
 }
 
 impl WriteCommand for FunctionDelete {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let mut kept = all(state);
-        if kept.remove(&self.name).is_none() {
+        let mut libraries = all(state);
+        if libraries.remove(&self.name).is_none() {
             if self.is_repeated {
                 return Ok(Reply::Ok);
             }
             return Err(error::fixed("ERR Library not found"));
         }
-        library::keep(state, &kept)?;
+        library::keep(state, &libraries)?;
         Ok(Reply::Ok)
     }
 }
@@ -443,7 +443,7 @@ pub(crate) fn stats(state: &dyn Access, running: Option<Running>) -> Reply {
     let count = |count: usize| Reply::Integer(count as i64);
     let engine = map([
         ("libraries_count", count(libraries.len())),
-        ("functions_count", count(libraries.values().map(|one| one.functions.len()).sum())),
+        ("functions_count", count(libraries.values().map(|library| library.functions.len()).sum())),
     ]);
     map([("running_script", running), ("engines", map([("LUA", engine)]))])
 }
@@ -458,8 +458,9 @@ fn listed(library: Library, with_code: bool) -> Reply {
         ])
     };
     let functions = library.functions.iter();
-    let functions =
-        functions.map(|one| function(one, one.flags().map(Reply::Simple).collect())).collect();
+    let functions = functions
+        .map(|entry| function(entry, entry.flags().map(Reply::Simple).collect()))
+        .collect();
     let code = with_code.then_some(("library_code", Reply::Bulk(library.code)));
     let library = [
         ("library_name", Reply::Bulk(library.name)),
@@ -496,8 +497,8 @@ pub fn libraries_of(write: &Write) -> Option<Read> {
 
 /// Embeds the reply to [`libraries_of`] in the write's calls.
 #[must_use]
-pub fn with_libraries(write: &Write, answer: Vec<Reply>) -> Write {
-    let mut libraries = answer.into_iter().map(|library| match library {
+pub fn with_libraries(write: &Write, replies: Vec<Reply>) -> Write {
+    let mut libraries = replies.into_iter().map(|library| match library {
         Reply::Bulk(library) => library,
         _ => Bytes::new(),
     });

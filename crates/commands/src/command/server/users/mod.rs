@@ -69,7 +69,7 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
         Entry::new("acl|deluser", -3, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
             .syntax("username...")
-            .or::<DeleteUsers>()
+            .also::<DeleteUsers>()
             .doc("O(N) in the number of users", "Deletes users and closes their connections."),
         Entry::new("acl|dryrun", -4, Group::Server, "7.0.0")
             .flags(ACL_ADMIN_FLAGS)
@@ -82,7 +82,7 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
         Entry::new("acl|getuser", 3, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
             .syntax("username")
-            .or::<AllUsers>()
+            .also::<AllUsers>()
             .doc("O(N) in the number of rules", "Returns a user's ACL rules.")
             .differs(DIFFERS),
         Entry::new("acl|help", 2, Group::Server, "6.0.0")
@@ -106,7 +106,7 @@ const ACL: Entry = Entry::new("acl", -2, Group::Server, "6.0.0")
         Entry::new("acl|setuser", -3, Group::Server, "6.0.0")
             .flags(ACL_ADMIN_FLAGS)
             .syntax("username [rule...]")
-            .or::<ChangeUser>()
+            .also::<ChangeUser>()
             .doc("O(N) in the number of rules", "Creates a user, or changes its ACL rules.")
             .differs(DIFFERS),
         Entry::new("acl|users", 2, Group::Server, "6.0.0")
@@ -177,8 +177,9 @@ impl Users {
     /// # Errors
     /// [`BadBytes`] if the encoding or a rule is invalid.
     pub fn read(bytes: &Bytes) -> Result<Self, BadBytes> {
-        let found = Encoded::take(&mut Reader::new(bytes));
-        let (version, all) = found.map_err(|error| BadBytes::new(format!("ACL users: {error}")))?;
+        let decoded = Encoded::take(&mut Reader::new(bytes));
+        let (version, all) =
+            decoded.map_err(|error| BadBytes::new(format!("ACL users: {error}")))?;
         Ok(Self { source: Some(bytes.clone()), ..Self::parse(version, all, RuleOrigin::Stored)? })
     }
 
@@ -269,8 +270,8 @@ impl Users {
 ///
 /// # Errors
 /// The reply itself, if it contains no users.
-pub fn answered(answer: Reply) -> Result<(Reply, Users), Reply> {
-    let (reply, users) = answered_if_changed(answer, &Users::default())?;
+pub fn answered(response: Reply) -> Result<(Reply, Users), Reply> {
+    let (reply, users) = answered_if_changed(response, &Users::default())?;
     Ok((reply, users.unwrap_or_default()))
 }
 
@@ -278,18 +279,21 @@ pub fn answered(answer: Reply) -> Result<(Reply, Users), Reply> {
 ///
 /// # Errors
 /// The reply itself, if it contains no users; [`UNREADABLE`] if they cannot be parsed.
-pub fn answered_if_changed(answer: Reply, known: &Users) -> Result<(Reply, Option<Users>), Reply> {
-    let both = match answer {
-        Reply::Array(both) => <[Reply; 2]>::try_from(both).map_err(Reply::Array)?,
+pub fn answered_if_changed(
+    response: Reply,
+    known: &Users,
+) -> Result<(Reply, Option<Users>), Reply> {
+    let pair = match response {
+        Reply::Array(pair) => <[Reply; 2]>::try_from(pair).map_err(Reply::Array)?,
         other => return Err(other),
     };
-    match both {
+    match pair {
         [reply, Reply::Bulk(bytes)] if known.source.as_ref() == Some(&bytes) => Ok((reply, None)),
         [reply, Reply::Bulk(bytes)] => match Users::read(&bytes) {
             Ok(users) => Ok((reply, Some(users))),
             Err(_) => Err(error::fixed(UNREADABLE)),
         },
-        both => Err(Reply::Array(both.into())),
+        pair => Err(Reply::Array(pair.into())),
     }
 }
 
@@ -327,12 +331,12 @@ pub fn question(args: &[Bytes]) -> Result<Parsed, Reply> {
         return Err(Reply::Error(line.into()));
     }
     // Hash the passwords here, so that they never reach the log in plain text.
-    let without_password = |word: &Bytes| match word.first() {
+    let hash_password = |word: &Bytes| match word.first() {
         Some(b'>') => [b"#", &user::password_hash(&word[1..])[..]].concat().into(),
         Some(b'<') => [b"!", &user::password_hash(&word[1..])[..]].concat().into(),
         _ => word.clone(),
     };
-    let words = names[1..].iter().map(without_password).collect();
+    let words = names[1..].iter().map(hash_password).collect();
     Ok(ChangeUser { home: Home, name, words }.into())
 }
 
@@ -357,8 +361,8 @@ pub fn by(user: &User, command: Parsed) -> Parsed {
 
 /// Decodes the user attached to a script. An unreadable user has no permissions.
 pub fn of_script(bytes: &Bytes) -> User {
-    let found = <(Bytes, Vec<Bytes>)>::take(&mut Reader::new(bytes)).unwrap_or_default();
-    User::from_stored(&found.0, &found.1).unwrap_or_else(|| User::new(&found.0))
+    let decoded = <(Bytes, Vec<Bytes>)>::take(&mut Reader::new(bytes)).unwrap_or_default();
+    User::from_stored(&decoded.0, &decoded.1).unwrap_or_else(|| User::new(&decoded.0))
 }
 
 fn has_space(name: &[u8]) -> bool {
@@ -369,9 +373,9 @@ fn has_space(name: &[u8]) -> bool {
 impl WriteCommand for ChangeUser {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let (mut users, origin) = Users::load_for_change(state);
-        let before = users.all.get(&self.name).cloned();
-        let before = before.unwrap_or_else(|| Arc::new(User::new(&self.name)));
-        users.all.insert(self.name.clone(), Arc::new(before.changed(&self.words, origin)?));
+        let user = users.all.get(&self.name).cloned();
+        let user = user.unwrap_or_else(|| Arc::new(User::new(&self.name)));
+        users.all.insert(self.name.clone(), Arc::new(user.changed(&self.words, origin)?));
         users.keep(state, Reply::Ok)
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct Selector {
 #[derive(Clone, Debug, PartialEq)]
 struct Rule {
     allows: bool,
-    what: RuleTarget,
+    target: RuleTarget,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -72,15 +72,15 @@ const ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allcha
 
 impl Selector {
     /// Applies one ACL SETUSER rule.
-    pub(super) fn change(&mut self, word: &[u8], origin: RuleOrigin) -> Result<(), &'static str> {
-        match (word, &*word.to_ascii_lowercase()) {
+    pub(super) fn change(&mut self, rule: &[u8], origin: RuleOrigin) -> Result<(), &'static str> {
+        match (rule, &*rule.to_ascii_lowercase()) {
             (_, b"allkeys" | b"~*") => self.allow_all_keys(),
             (_, b"resetkeys") => (self.keys, self.has_all_keys) = (Vec::new(), false),
             (_, b"allchannels" | b"&*") => self.channels = vec![ANY],
             (_, b"resetchannels") => self.channels.clear(),
             (_, b"allcommands" | b"+@all") => self.commands = vec![All::rule(true)],
             (_, b"nocommands" | b"-@all") => self.commands.clear(),
-            ([b'~' | b'%', ..], _) => self.add_keys(word, origin)?,
+            ([b'~' | b'%', ..], _) => self.add_keys(rule, origin)?,
             ([b'&', channel @ ..], _) => {
                 if self.has_all_channels() {
                     return Err(ALL_CHANNELS);
@@ -103,16 +103,16 @@ impl Selector {
         self.has_all_keys = true;
     }
 
-    fn add_keys(&mut self, word: &[u8], origin: RuleOrigin) -> Result<(), &'static str> {
-        let begin = word.iter().position(|byte| *byte == b'~').ok_or(SYNTAX)?;
-        let (mut reads, mut writes) = (begin == 0, begin == 0);
-        for sign in word.iter().take(begin).skip(1) {
-            let one = match sign.to_ascii_lowercase() {
+    fn add_keys(&mut self, rule: &[u8], origin: RuleOrigin) -> Result<(), &'static str> {
+        let separator = rule.iter().position(|byte| *byte == b'~').ok_or(SYNTAX)?;
+        let (mut reads, mut writes) = (separator == 0, separator == 0);
+        for sign in rule.iter().take(separator).skip(1) {
+            let permission = match sign.to_ascii_lowercase() {
                 b'r' => &mut reads,
                 b'w' => &mut writes,
                 _ => return Err(SYNTAX),
             };
-            if std::mem::replace(one, true) {
+            if std::mem::replace(permission, true) {
                 return Err(SYNTAX);
             }
         }
@@ -120,13 +120,13 @@ impl Selector {
             // Version 2 stores `%R~* ~a %W~*` as `~* ~a`.
             return if origin == RuleOrigin::Stored { Ok(()) } else { Err(ALL_KEYS) };
         }
-        let pattern = name(&word[begin + 1..])?;
+        let pattern = name(&rule[separator + 1..])?;
         let is_any = pattern == ANY;
-        let same = match origin {
+        let existing = match origin {
             RuleOrigin::Stored => None,
             _ => self.keys.iter_mut().find(|keys| keys.pattern == pattern),
         };
-        match same {
+        match existing {
             Some(keys) => {
                 (reads, writes) = (reads || keys.reads, writes || keys.writes);
                 (keys.reads, keys.writes) = (reads, writes);
@@ -147,32 +147,33 @@ impl Selector {
         name: &[u8],
         origin: RuleOrigin,
     ) -> Result<(), &'static str> {
-        let what = match name.strip_prefix(b"@") {
+        let target = match name.strip_prefix(b"@") {
             Some(name) => {
-                let is_meant = |category: &Category| category.word().as_bytes()[1..] == *name;
-                RuleTarget::Category(Category::ALL.into_iter().find(is_meant).ok_or(UNKNOWN)?)
+                let has_name = |category: &Category| category.word().as_bytes()[1..] == *name;
+                RuleTarget::Category(Category::ALL.into_iter().find(has_name).ok_or(UNKNOWN)?)
             }
             None => command(name, allows)?,
         };
         if origin == RuleOrigin::Stored {
-            self.commands.push(Rule { allows, what });
+            self.commands.push(Rule { allows, target });
             return Ok(());
         }
         // Drop the earlier rules that this one supersedes, and omit this one if it changes nothing.
-        self.commands.retain(|rule| !rule.what.is_within(&what));
-        let changes = |entry: &Entry| what.covers(entry, &[]) && self.allows(entry, &[]) != allows;
+        self.commands.retain(|rule| !rule.target.is_within(&target));
+        let changes =
+            |entry: &Entry| target.covers(entry, &[]) && self.allows(entry, &[]) != allows;
         // `-@connection` also revokes an earlier `+select|0`, although SELECT as a whole was not
         // allowed.
-        let is_revoked = |rule: &Rule| match rule.what {
+        let is_revoked = |rule: &Rule| match rule.target {
             RuleTarget::With(name, _) => {
-                table::lookup(name.as_bytes()).is_some_and(|entry| what.covers(entry, &[]))
+                table::lookup(name.as_bytes()).is_some_and(|entry| target.covers(entry, &[]))
             }
             _ => false,
         };
         let revokes =
             origin == RuleOrigin::Client && !allows && self.commands.iter().any(is_revoked);
-        if matches!(what, RuleTarget::With(..)) || revokes || every_command().any(changes) {
-            self.commands.push(Rule { allows, what });
+        if matches!(target, RuleTarget::With(..)) || revokes || every_command().any(changes) {
+            self.commands.push(Rule { allows, target });
         }
         Ok(())
     }
@@ -199,10 +200,10 @@ impl Selector {
 
     /// Returns only the command rules.
     pub(super) fn command_words(&self) -> Vec<Bytes> {
-        let begin = (self.commands.first() != Some(&All::rule(true))).then(|| "-@all".into());
-        let rules = self.commands.iter().map(|Rule { allows, what }| {
+        let deny_all = (self.commands.first() != Some(&All::rule(true))).then(|| "-@all".into());
+        let rules = self.commands.iter().map(|Rule { allows, target }| {
             let sign = if *allows { b'+' } else { b'-' };
-            let name = match what {
+            let name = match target {
                 RuleTarget::All => b"@all".to_vec(),
                 RuleTarget::Category(category) => category.word().into(),
                 RuleTarget::Command(name) => (*name).into(),
@@ -210,7 +211,7 @@ impl Selector {
             };
             [&[sign], &name[..]].concat().into()
         });
-        begin.into_iter().chain(rules).collect()
+        deny_all.into_iter().chain(rules).collect()
     }
 
     /// Returns only the key rules.
@@ -242,9 +243,9 @@ impl Selector {
                 continue;
             }
             let flags = table::key_flags(args, spec);
-            for place in spec.places(args) {
-                if args.get(place).is_some_and(|key| !self.has_key(key, flags)) {
-                    return Err(Denied::Key(place));
+            for position in spec.places(args) {
+                if args.get(position).is_some_and(|key| !self.has_key(key, flags)) {
+                    return Err(Denied::Key(position));
                 }
             }
         }
@@ -260,17 +261,17 @@ impl Selector {
             _ => return Ok(()),
         };
         // A script may check a request that has too few arguments.
-        let is_refused = |place: &usize| {
-            args.get(*place).is_some_and(|channel| !self.has_channel(channel, is_pattern))
+        let is_denied = |position: &usize| {
+            args.get(*position).is_some_and(|channel| !self.has_channel(channel, is_pattern))
         };
-        match channels.into_iter().find(is_refused) {
-            Some(place) => Err(Denied::Channel(place)),
+        match channels.into_iter().find(is_denied) {
+            Some(position) => Err(Denied::Channel(position)),
             None => Ok(()),
         }
     }
 
     fn allows(&self, entry: &Entry, args: &[Bytes]) -> bool {
-        let rule = self.commands.iter().rev().find(|rule| rule.what.covers(entry, args));
+        let rule = self.commands.iter().rev().find(|rule| rule.target.covers(entry, args));
         entry.is(Flag::NoAuth) || rule.is_some_and(|rule| rule.allows)
     }
 
@@ -298,7 +299,7 @@ struct All;
 
 impl All {
     fn rule(allows: bool) -> Rule {
-        Rule { allows, what: RuleTarget::All }
+        Rule { allows, target: RuleTarget::All }
     }
 }
 
@@ -307,10 +308,11 @@ impl RuleTarget {
         match self {
             Self::All => true,
             Self::Category(category) => {
-                let is_of = |entry: &Entry| entry.categories_all().any(|own| own == *category);
-                is_of(entry)
+                let is_in_category =
+                    |entry: &Entry| entry.categories_all().any(|candidate| candidate == *category);
+                is_in_category(entry)
                     || entry.name != entry.command()
-                        && table::lookup(entry.command().as_bytes()).is_some_and(is_of)
+                        && table::lookup(entry.command().as_bytes()).is_some_and(is_in_category)
             }
             Self::Command(name) => entry.name == *name || entry.command() == *name,
             Self::With(name, argument) => {
@@ -324,7 +326,7 @@ impl RuleTarget {
     /// Returns whether `other` covers everything that `self` covers, judging by names alone.
     fn is_within(&self, other: &Self) -> bool {
         match (self, other) {
-            (one, other) if one == other => true,
+            (left, other) if left == other => true,
             (Self::Command(name) | Self::With(name, _), Self::Command(other)) => {
                 name == other || name.split_once('|').is_some_and(|(command, _)| command == *other)
             }

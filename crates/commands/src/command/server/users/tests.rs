@@ -21,8 +21,8 @@ fn shown(user: &User) -> String {
 }
 
 #[test]
-fn the_last_rule_on_a_command_counts() {
-    for (rules, allowed, refused) in [
+fn last_command_rule_wins() {
+    for (rules, allowed, denied) in [
         ("reset", &[][..], &["PING", "GET a"][..]),
         ("+@all allkeys", &["PING", "GET a", "CONFIG GET x"], &["PUBLISH a b"]),
         ("+@all -ping ~*", &["GET a"], &["PING"]),
@@ -41,15 +41,15 @@ fn the_last_rule_on_a_command_counts() {
         for request in allowed {
             assert_eq!(may(&user, request), Ok(()), "{rules}: {request}");
         }
-        for request in refused {
+        for request in denied {
             assert!(may(&user, request).is_err(), "{rules}: {request}");
         }
     }
 }
 
 #[test]
-fn keys_and_channels_are_those_of_the_patterns() {
-    let one = user("+@all %R~in:* %W~out:* ~both:* &news:*");
+fn checks_key_and_channel_patterns() {
+    let ann = user("+@all %R~in:* %W~out:* ~both:* &news:*");
     for (request, expected) in [
         ("GET in:1", Ok(())),
         ("GET out:1", Err(Denied::Key(1))),
@@ -76,20 +76,20 @@ fn keys_and_channels_are_those_of_the_patterns() {
         ("PSUBSCRIBE news:1*", Err(Denied::Channel(1))),
         ("UNSUBSCRIBE other", Ok(())),
     ] {
-        assert_eq!(may(&one, request), expected, "{request}");
+        assert_eq!(may(&ann, request), expected, "{request}");
     }
     for entry in table::all() {
-        let _ = one.check(entry, &words(entry.name));
+        let _ = ann.check(entry, &words(entry.name));
     }
-    let both = user("+get ~a (+set ~b)");
-    assert_eq!(may(&both, "GET a"), Ok(()));
-    assert_eq!(may(&both, "SET b x"), Ok(()));
-    assert_eq!(may(&both, "SET a x"), Err(Denied::Key(1)));
-    assert_eq!(may(&both, "DEL a"), Err(Denied::Command));
+    let with_selector = user("+get ~a (+set ~b)");
+    assert_eq!(may(&with_selector, "GET a"), Ok(()));
+    assert_eq!(may(&with_selector, "SET b x"), Ok(()));
+    assert_eq!(may(&with_selector, "SET a x"), Err(Denied::Key(1)));
+    assert_eq!(may(&with_selector, "DEL a"), Err(Denied::Command));
 }
 
 #[test]
-fn users_are_made_again_by_their_words() {
+fn rules_recreate_user() {
     for (rules, expected) in [
         ("reset", "off resetchannels -@all"),
         ("on nopass +@all &foo", "on nopass resetchannels &foo +@all"),
@@ -104,17 +104,17 @@ fn users_are_made_again_by_their_words() {
         ("( +get ~a ) (+set", "an error"),
         ("on ( +get ~a )", "on resetchannels -@all (~a resetchannels -@all +get)"),
     ] {
-        let Ok(one) = User::new(&"ann".into()).changed(&words(rules), RuleOrigin::Client) else {
+        let Ok(ann) = User::new(&"ann".into()).changed(&words(rules), RuleOrigin::Client) else {
             assert_eq!(expected, "an error", "{rules}");
             continue;
         };
-        assert_eq!(shown(&one), expected, "{rules}");
-        assert_eq!(User::new(&one.name).changed(&one.words(), RuleOrigin::Client), Ok(one));
+        assert_eq!(shown(&ann), expected, "{rules}");
+        assert_eq!(User::new(&ann.name).changed(&ann.words(), RuleOrigin::Client), Ok(ann));
     }
 }
 
 #[test]
-fn wrong_rules_are_explained_and_change_nothing() {
+fn rejects_invalid_rules() {
     for (rule, expected) in [
         ("+nosuch", "Unknown command or category name in ACL"),
         ("-@nosuch", "Unknown command or category name in ACL"),
@@ -132,22 +132,22 @@ fn wrong_rules_are_explained_and_change_nothing() {
             "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters",
         ),
     ] {
-        let refusal =
+        let result =
             User::new(&"ann".into()).changed(&words(&format!("on {rule}")), RuleOrigin::Client);
         let line = format!("ERR Error in ACL SETUSER modifier '{rule}': {expected}");
-        assert_eq!(refusal, Err(Reply::Error(line.into())));
+        assert_eq!(result, Err(Reply::Error(line.into())));
     }
 }
 
 #[test]
-fn a_password_is_kept_as_its_sum() {
+fn passwords_are_hashed() {
     let question = question(&words("ACL SETUSER ann on >secret >other <other")).expect("a write");
     let change: &ChangeUser = question.data().expect("a change");
-    let sum = "#2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
-    assert_eq!(change.words[1], sum);
-    let one = User::new(&change.name).changed(&change.words, RuleOrigin::Client).expect("rules");
-    assert!(one.accepts(b"secret") && !one.accepts(b"other") && !one.accepts(b""));
-    let off = one.changed(&words("off"), RuleOrigin::Client).expect("a rule");
+    let hash = "#2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b";
+    assert_eq!(change.words[1], hash);
+    let ann = User::new(&change.name).changed(&change.words, RuleOrigin::Client).expect("rules");
+    assert!(ann.accepts(b"secret") && !ann.accepts(b"other") && !ann.accepts(b""));
+    let off = ann.changed(&words("off"), RuleOrigin::Client).expect("a rule");
     assert!(!off.accepts(b"secret"));
     assert!(
         off.changed(&words("on nopass"), RuleOrigin::Client).expect("rules").accepts(b"whatever")
@@ -155,18 +155,18 @@ fn a_password_is_kept_as_its_sum() {
 }
 
 #[test]
-fn scripts_have_the_rights_of_their_user() {
+fn scripts_inherit_user_permissions() {
     let script = || table::parse(&words("EVAL x 0"), 0).expect("a script");
     let command = by(&user("on +eval ~a"), script());
     let bytes = command.data::<scripts::Eval>().and_then(|script| script.user.clone());
-    let found = of_script(&bytes.expect("a user"));
-    assert_eq!(found, user("on +eval ~a"));
+    let decoded = of_script(&bytes.expect("a user"));
+    assert_eq!(decoded, user("on +eval ~a"));
     assert_eq!(by(&user("+@all ~* &*"), script()), script());
     assert_eq!(may(&of_script(&"?".into()), "GET a"), Err(Denied::Command));
 }
 
 #[test]
-fn the_number_of_rules_in_one_request_is_limited() {
+fn limits_rules_per_request() {
     let request =
         |rules: String| question(&[&words("ACL SETUSER ann")[..], &[rules.into()]].concat());
     assert!(request(format!("({})", vec!["+get"; RULES_MAX].join(" "))).is_ok());
@@ -189,22 +189,22 @@ fn rule() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn users_survive_their_stored_form(rules in prop::collection::vec(rule(), 0..24), is_old: bool) {
+    fn users_round_trip(rules in prop::collection::vec(rule(), 0..24), is_old: bool) {
         let origin = if is_old { RuleOrigin::Version2 } else { RuleOrigin::Client };
-        let mut one = User::new(&"ann".into());
+        let mut user = User::new(&"ann".into());
         for rule in rules {
-            one = one.changed(&[rule.into()], origin).unwrap_or(one);
+            user = user.changed(&[rule.into()], origin).unwrap_or(user);
         }
-        let all = BTreeMap::from([(one.name.clone(), Arc::new(one.clone()))]);
+        let all = BTreeMap::from([(user.name.clone(), Arc::new(user.clone()))]);
         let users = Users { version: 7, all, source: None };
         let read = Users::read(&users.to_bytes()).expect("readable users");
-        let again = read.get(b"ann").expect("the user");
+        let decoded = read.get(b"ann").expect("the user");
         for request in ["GET a", "GET ab", "SET a 1", "INCR b", "SELECT 0", "CLIENT ID", "PUBLISH a b"] {
-            prop_assert_eq!(may(again, request), may(&one, request), "{}", request);
+            prop_assert_eq!(may(decoded, request), may(&user, request), "{}", request);
         }
         // Version 2 stores patterns alongside `*`, and decoding drops them.
         prop_assert!(is_old || read == users);
         // ACL SETUSER accepts the output of ACL LIST.
-        prop_assert!(User::new(&one.name).changed(&again.words(), RuleOrigin::Client).is_ok());
+        prop_assert!(User::new(&user.name).changed(&decoded.words(), RuleOrigin::Client).is_ok());
     }
 }

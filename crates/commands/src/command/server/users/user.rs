@@ -13,41 +13,47 @@ use crate::command::framework::error;
 pub struct User {
     /// The username.
     pub name: Bytes,
-    is_on: bool,
+    is_enabled: bool,
     /// `nopass`: whether any password is accepted.
-    is_open: bool,
+    is_nopass: bool,
     /// The SHA-256 hashes of the passwords, in hexadecimal.
     passwords: Vec<Bytes>,
     /// The selectors. The first is the root selector, which rules outside parentheses modify. A
     /// request is permitted if a single selector permits all of it.
-    rights: Vec<Selector>,
+    selectors: Vec<Selector>,
 }
 
 impl User {
     /// Creates a disabled user without permissions.
     pub(super) fn new(name: &Bytes) -> Self {
-        let (is_on, is_open, passwords) = (false, false, Vec::new());
-        Self { name: name.clone(), is_on, is_open, passwords, rights: vec![Selector::default()] }
+        let (is_enabled, is_nopass, passwords) = (false, false, Vec::new());
+        Self {
+            name: name.clone(),
+            is_enabled,
+            is_nopass,
+            passwords,
+            selectors: vec![Selector::default()],
+        }
     }
 
     /// Rebuilds a user from the output of [`User::words`]. Returns `None` for invalid rules.
-    pub(super) fn from_stored(name: &Bytes, words: &[Bytes]) -> Option<Self> {
-        Self::new(name).changed(words, RuleOrigin::Stored).ok()
+    pub(super) fn from_stored(name: &Bytes, rules: &[Bytes]) -> Option<Self> {
+        Self::new(name).changed(rules, RuleOrigin::Stored).ok()
     }
 
     /// Returns a copy with ACL SETUSER rules applied, all or nothing.
     ///
     /// # Errors
     /// The error reply for the client.
-    pub(super) fn changed(&self, words: &[Bytes], origin: RuleOrigin) -> Result<Self, Reply> {
+    pub(super) fn changed(&self, rules: &[Bytes], origin: RuleOrigin) -> Result<Self, Reply> {
         let mut user = self.clone();
-        for word in joined(words)? {
-            user.change(&word, origin).map_err(|why| {
+        for rule in joined(rules)? {
+            user.change(&rule, origin).map_err(|reason| {
                 error::made(&[
                     b"ERR Error in ACL SETUSER modifier '",
-                    &word,
+                    &rule,
                     b"': ",
-                    why.as_bytes(),
+                    reason.as_bytes(),
                 ])
             })?;
         }
@@ -58,33 +64,33 @@ impl User {
         match (word, &*word.to_ascii_lowercase()) {
             // No-ops: RESTORE payloads are always validated.
             (b"", _) | (_, b"sanitize-payload" | b"skip-sanitize-payload") => {}
-            (_, b"on") => self.is_on = true,
-            (_, b"off") => self.is_on = false,
-            (_, b"nopass") => (self.is_open, self.passwords) = (true, Vec::new()),
-            (_, b"resetpass") => (self.is_open, self.passwords) = (false, Vec::new()),
-            (_, b"clearselectors") => self.rights.truncate(1),
+            (_, b"on") => self.is_enabled = true,
+            (_, b"off") => self.is_enabled = false,
+            (_, b"nopass") => (self.is_nopass, self.passwords) = (true, Vec::new()),
+            (_, b"resetpass") => (self.is_nopass, self.passwords) = (false, Vec::new()),
+            (_, b"clearselectors") => self.selectors.truncate(1),
             (_, b"reset") => *self = Self::new(&self.name),
-            ([b'#', sum @ ..], _) => {
-                let sum = checked(sum)?;
-                self.is_open = false;
-                if origin == RuleOrigin::Stored || !self.passwords.contains(&sum) {
-                    self.passwords.push(sum);
+            ([b'#', hash @ ..], _) => {
+                let hash = checked(hash)?;
+                self.is_nopass = false;
+                if origin == RuleOrigin::Stored || !self.passwords.contains(&hash) {
+                    self.passwords.push(hash);
                 }
             }
-            ([b'!', sum @ ..], _) => {
-                let sum = checked(sum)?;
-                let place = self.passwords.iter().position(|own| *own == sum);
-                let place = place
+            ([b'!', hash @ ..], _) => {
+                let hash = checked(hash)?;
+                let index = self.passwords.iter().position(|stored| *stored == hash);
+                let index = index
                     .ok_or("The password you are trying to remove from the user does not exist")?;
-                self.passwords.remove(place);
+                self.passwords.remove(index);
             }
             ([b'(', inner @ .., b')'], _) => {
-                let mut rights = Selector::default();
+                let mut selector = Selector::default();
                 let words = inner.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
-                words.into_iter().try_for_each(|word| rights.change(word, origin))?;
-                self.rights.push(rights);
+                words.into_iter().try_for_each(|word| selector.change(word, origin))?;
+                self.selectors.push(selector);
             }
-            _ => self.rights.first_mut().ok_or(SYNTAX)?.change(word, origin)?,
+            _ => self.selectors.first_mut().ok_or(SYNTAX)?.change(word, origin)?,
         }
         Ok(())
     }
@@ -92,26 +98,32 @@ impl User {
     /// Returns the rules that recreate this user from scratch.
     pub fn words(&self) -> Vec<Bytes> {
         let word = |word: &'static str| Bytes::from_static(word.as_bytes());
-        let mut words = vec![word(if self.is_on { "on" } else { "off" })];
-        words.extend(self.is_open.then(|| word("nopass")));
-        words.extend(self.passwords.iter().map(|sum| Bytes::from([b"#", &sum[..]].concat())));
-        let mut rights = self.rights.iter().map(Selector::words);
-        words.extend(rights.next().unwrap_or_default());
-        words.extend(rights.map(|one| Bytes::from([b"(", &one.join(&b' ')[..], b")"].concat())));
+        let mut words = vec![word(if self.is_enabled { "on" } else { "off" })];
+        words.extend(self.is_nopass.then(|| word("nopass")));
+        words.extend(self.passwords.iter().map(|hash| Bytes::from([b"#", &hash[..]].concat())));
+        let mut selectors = self.selectors.iter().map(Selector::words);
+        words.extend(selectors.next().unwrap_or_default());
+        words.extend(
+            selectors.map(|rules| Bytes::from([b"(", &rules.join(&b' ')[..], b")"].concat())),
+        );
         words
     }
 
     /// Returns whether `password` authenticates the user.
     pub fn accepts(&self, password: &[u8]) -> bool {
-        let sum = password_hash(password);
+        let hash = password_hash(password);
         // Compare in constant time.
-        let is = |own: &Bytes| own.iter().zip(&sum).fold(0, |wrong, (a, b)| wrong | (a ^ b)) == 0;
-        self.is_on && (self.is_open || self.passwords.iter().filter(|own| is(own)).count() > 0)
+        let matches = |stored: &Bytes| {
+            stored.iter().zip(&hash).fold(0, |difference, (a, b)| difference | (a ^ b)) == 0
+        };
+        self.is_enabled
+            && (self.is_nopass
+                || self.passwords.iter().filter(|stored| matches(stored)).count() > 0)
     }
 
     /// Returns whether the user has full permissions.
     pub fn may_everything(&self) -> bool {
-        self.rights.iter().any(Selector::are_all)
+        self.selectors.iter().any(Selector::are_all)
     }
 
     /// Checks whether the user may execute a request.
@@ -120,10 +132,10 @@ impl User {
     /// The most specific reason for the denial.
     pub fn check(&self, entry: &Entry, args: &[Bytes]) -> Result<(), Denied> {
         let mut denied = Denied::Command;
-        for rights in &self.rights {
-            match rights.check(entry, args) {
+        for selector in &self.selectors {
+            match selector.check(entry, args) {
                 Ok(()) => return Ok(()),
-                Err(why) => denied = denied.max(why),
+                Err(reason) => denied = denied.max(reason),
             }
         }
         Err(denied)
@@ -131,56 +143,57 @@ impl User {
 
     /// Returns whether this user may access every channel that `other` may.
     pub fn hears_as_much_as(&self, other: &Self) -> bool {
-        let is_heard =
-            |channel: &Bytes| self.rights.iter().any(|rights| rights.has_channel(channel, true));
-        other.rights.iter().flat_map(Selector::channels).all(is_heard)
+        let is_allowed = |channel: &Bytes| {
+            self.selectors.iter().any(|selector| selector.has_channel(channel, true))
+        };
+        other.selectors.iter().flat_map(Selector::channels).all(is_allowed)
     }
 
     /// Builds the reply to ACL GETUSER.
     pub fn shown(&self) -> Reply {
         let text = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));
         let line = |words: Vec<Bytes>| Reply::Bulk(words.join(&b' ').into());
-        let shown = |rights: &Selector| {
-            let channels = rights.channels().iter();
+        let describe = |selector: &Selector| {
+            let channels = selector.channels().iter();
             let channels = channels.map(|channel| Bytes::from([b"&", &channel[..]].concat()));
             [
-                (text("commands"), line(rights.command_words())),
-                (text("keys"), line(rights.key_words())),
+                (text("commands"), line(selector.command_words())),
+                (text("keys"), line(selector.key_words())),
                 (text("channels"), line(channels.collect())),
             ]
         };
-        let flags = [if self.is_on { "on" } else { "off" }].into_iter();
-        let flags = flags.chain(self.is_open.then_some("nopass")).map(text);
+        let flags = [if self.is_enabled { "on" } else { "off" }].into_iter();
+        let flags = flags.chain(self.is_nopass.then_some("nopass")).map(text);
         let passwords = self.passwords.iter().cloned().map(Reply::Bulk);
-        let mut all = vec![
+        let mut entries = vec![
             (text("flags"), Reply::Set(flags.collect())),
             (text("passwords"), Reply::Array(passwords.collect())),
         ];
-        let mut rights = self.rights.iter().map(shown);
-        all.extend(rights.next().into_iter().flatten());
-        let others = rights.map(|one| Reply::Map(one.into())).collect();
-        all.push((text("selectors"), Reply::Array(others)));
-        Reply::Map(all)
+        let mut selectors = self.selectors.iter().map(describe);
+        entries.extend(selectors.next().into_iter().flatten());
+        let selectors = selectors.map(|fields| Reply::Map(fields.into())).collect();
+        entries.push((text("selectors"), Reply::Array(selectors)));
+        Reply::Map(entries)
     }
 }
 
 /// Joins the arguments of each parenthesised selector into a single rule.
 fn joined(words: &[Bytes]) -> Result<Vec<Bytes>, Reply> {
-    let (mut all, mut open): (Vec<Bytes>, Option<(&Bytes, Vec<u8>)>) = (Vec::new(), None);
+    let (mut rules, mut open): (Vec<Bytes>, Option<(&Bytes, Vec<u8>)>) = (Vec::new(), None);
     for word in words {
         let ends = word.ends_with(b")");
         match open.take() {
             Some((first, mut inner)) => {
                 inner.push(b' ');
                 inner.extend_from_slice(word);
-                if ends { all.push(inner.into()) } else { open = Some((first, inner)) }
+                if ends { rules.push(inner.into()) } else { open = Some((first, inner)) }
             }
             None if word.starts_with(b"(") && !ends => open = Some((word, word.to_vec())),
-            None => all.push(word.clone()),
+            None => rules.push(word.clone()),
         }
     }
     match open {
-        None => Ok(all),
+        None => Ok(rules),
         Some((first, _)) => Err(error::made(&[
             b"ERR Unmatched parenthesis in acl selector starting at '",
             first,
@@ -196,11 +209,11 @@ pub(super) fn password_hash(password: &[u8]) -> Vec<u8> {
     Sha256::digest(password).iter().flat_map(|byte| digits(*byte)).collect()
 }
 
-fn checked(sum: &[u8]) -> Result<Bytes, &'static str> {
+fn checked(hash: &[u8]) -> Result<Bytes, &'static str> {
     let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
-    if sum.len() != 64 || !sum.iter().all(is_digit) {
+    if hash.len() != 64 || !hash.iter().all(is_digit) {
         return Err("The password hash must be exactly 64 characters and contain only lowercase \
                     hexadecimal characters");
     }
-    Ok(Bytes::copy_from_slice(sum))
+    Ok(Bytes::copy_from_slice(hash))
 }

@@ -24,20 +24,20 @@ const GEOADD: Entry = Entry::new("geoadd", -5, Group::Geo, "3.2.0")
     .categories(&[Category::Geo])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key [condition:NX|XX] [CH] (longitude_latitude_member:longitude% latitude% member)...")
-    .runs::<ZAdd>(add)
+    .parses_to::<ZAdd>(add)
     .doc("O(log(N)) for each member", "Adds members with their coordinates to a geospatial index.");
 
 fn add(args: &Args<'_>) -> Result<Parsed, Reply> {
     let (mut absent, mut present, mut answer) = (false, false, ZAddAnswer::Added);
     let mut rest = &args[2..];
-    while let Some((option, others)) = rest.split_first() {
+    while let Some((option, tail)) = rest.split_first() {
         match option {
             _ if is(option, "NX") => absent = true,
             _ if is(option, "XX") => present = true,
             _ if is(option, "CH") => answer = ZAddAnswer::Changed,
             _ => break,
         }
-        rest = others;
+        rest = tail;
     }
     let condition = match (absent, present) {
         _ if !rest.len().is_multiple_of(3) => return fail(error::SYNTAX),
@@ -59,7 +59,7 @@ const GEOPOS: Entry = Entry::new("geopos", -2, Group::Geo, "3.2.0")
     .categories(&[Category::Geo])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key [member...]")
-    .runs::<GeoLook>(|args| look(args, GeoFact::Place))
+    .parses_to::<GeoLook>(|args| look(args, GeoFact::Place))
     .doc("O(1) for each member", "Returns the longitude and latitude of members.");
 
 const GEOHASH: Entry = Entry::new("geohash", -2, Group::Geo, "3.2.0")
@@ -67,7 +67,7 @@ const GEOHASH: Entry = Entry::new("geohash", -2, Group::Geo, "3.2.0")
     .categories(&[Category::Geo])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key [member...]")
-    .runs::<GeoLook>(|args| look(args, GeoFact::Hash))
+    .parses_to::<GeoLook>(|args| look(args, GeoFact::Hash))
     .doc("O(1) for each member", "Returns the standard geohash strings of members.");
 
 command! {
@@ -93,13 +93,13 @@ fn look(args: &Args<'_>, fact: GeoFact) -> Result<Parsed, Reply> {
 impl ReadCommand for GeoLook {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let of = |member: &Bytes| match (set.score(member).map(Place::of_score), self.fact) {
-            (Some(place), GeoFact::Place) => coordinates(place),
-            (Some(place), GeoFact::Hash) => Reply::Bulk(place.hash().into()),
+        let describe = |member: &Bytes| match (set.score(member).map(Place::of_score), self.fact) {
+            (Some(point), GeoFact::Place) => coordinates(point),
+            (Some(point), GeoFact::Hash) => Reply::Bulk(point.hash().into()),
             (None, GeoFact::Place) => Reply::NilArray,
             (None, GeoFact::Hash) => Reply::Nil,
         };
-        Ok(Reply::Array(self.members.iter().map(of).collect()))
+        Ok(Reply::Array(self.members.iter().map(describe).collect()))
     }
 }
 
@@ -108,7 +108,7 @@ const GEODIST: Entry = Entry::new("geodist", -4, Group::Geo, "3.2.0")
     .categories(&[Category::Geo])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key member1 member2 [unit:M|KM|FT|MI]")
-    .runs::<GeoDist>(|args| {
+    .parses_to::<GeoDist>(|args| {
         let unit = match &args[4..] {
             [] => 1.0,
             [word] => unit(word)?,
@@ -131,8 +131,8 @@ command! {
 impl ReadCommand for GeoDist {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let place = |member: &Bytes| set.score(member).map(Place::of_score);
-        let places = place(&self.members.0).zip(place(&self.members.1));
-        Ok(places.map_or(Reply::Nil, |(one, other)| shown(one.distance(other) / self.unit)))
+        let point = |member: &Bytes| set.score(member).map(Place::of_score);
+        let points = point(&self.members.0).zip(point(&self.members.1));
+        Ok(points.map_or(Reply::Nil, |(from, to)| shown(from.distance(to) / self.unit)))
     }
 }

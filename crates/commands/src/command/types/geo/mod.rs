@@ -15,11 +15,11 @@ use crate::command::numeric::text;
 /// Parses and validates a longitude and latitude.
 fn place(longitude: &Bytes, latitude: &Bytes) -> Result<Place, Reply> {
     let degrees = |text| text::parse_f64(text).ok_or_else(|| error::fixed(error::NOT_A_FLOAT));
-    let place = Place { longitude: degrees(longitude)?, latitude: degrees(latitude)? };
-    if place.is_valid() {
-        return Ok(place);
+    let point = Place { longitude: degrees(longitude)?, latitude: degrees(latitude)? };
+    if point.is_valid() {
+        return Ok(point);
     }
-    let Place { longitude, latitude } = place;
+    let Place { longitude, latitude } = point;
     let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
     Err(Reply::Error(text.into()))
 }
@@ -37,10 +37,10 @@ fn shown(distance: f64) -> Reply {
 }
 
 /// Formats a position for a reply.
-fn coordinates(place: Place) -> Reply {
+fn coordinates(point: Place) -> Reply {
     let degrees = |degrees: f64| {
         let text = format!("{degrees:.17}");
         Reply::Decimal(text.trim_end_matches('0').trim_end_matches('.').to_owned().into())
     };
-    Reply::Array(vec![degrees(place.longitude), degrees(place.latitude)])
+    Reply::Array(vec![degrees(point.longitude), degrees(point.latitude)])
 }

@@ -39,8 +39,8 @@ const GEOSEARCH: Entry = Entry::new("geosearch", -7, Group::Geo, "6.2.0")
          (by:(circle:BYRADIUS radius% (unit:M|KM|FT|MI))|(box:BYBOX width% height% (unit:M|KM|FT|MI))) \
          [order:ASC|DESC] [count:COUNT count# [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]",
     )
-    .runs::<GeoSearch>(|args| search(args, SearchVariant::Search))
-    .or::<GeoRefused>()
+    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::Search))
+    .also::<GeoRefused>()
     .doc(FOUND, "Returns the members within a radius or a box.");
 
 const GEOSEARCHSTORE: Entry = Entry::new("geosearchstore", -8, Group::Geo, "6.2.0")
@@ -53,7 +53,7 @@ const GEOSEARCHSTORE: Entry = Entry::new("geosearchstore", -8, Group::Geo, "6.2.
          (by:(circle:BYRADIUS radius% (unit:M|KM|FT|MI))|(box:BYBOX width% height% (unit:M|KM|FT|MI))) \
          [order:ASC|DESC] [count:COUNT count# [ANY]] [STOREDIST]",
     )
-    .runs::<GeoSearchStore>(|args| search(args, SearchVariant::SearchStore))
+    .parses_to::<GeoSearchStore>(|args| search(args, SearchVariant::SearchStore))
     .doc(FOUND, "Stores the members within a radius or a box, with their positions or distances.");
 
 const FOUND: &str = "O(N+log(M)) for N members around the area, of M";
@@ -77,8 +77,8 @@ const GEORADIUS: Entry = Entry::new("georadius", -6, Group::Geo, "3.2.0")
         "key longitude% latitude% radius% (unit:M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
          [count:COUNT count# [ANY]] [order:ASC|DESC] [STORE key] [STOREDIST key]",
     )
-    .runs::<GeoSearch>(|args| search(args, SearchVariant::Radius))
-    .or::<GeoSearchStore>()
+    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::Radius))
+    .also::<GeoSearchStore>()
     .doc(FOUND, "Returns or stores the members within a radius of a point.");
 
 const GEORADIUS_RO: Entry = Entry::new("georadius_ro", -6, Group::Geo, "3.2.10")
@@ -89,7 +89,7 @@ const GEORADIUS_RO: Entry = Entry::new("georadius_ro", -6, Group::Geo, "3.2.10")
         "key longitude% latitude% radius% (unit:M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
          [count:COUNT count# [ANY]] [order:ASC|DESC]",
     )
-    .runs::<GeoSearch>(|args| search(args, SearchVariant::RadiusRead))
+    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::RadiusRead))
     .doc(FOUND, "Read-only variant of GEORADIUS.");
 
 const GEORADIUSBYMEMBER: Entry = Entry::new("georadiusbymember", -5, Group::Geo, "3.2.0")
@@ -100,8 +100,8 @@ const GEORADIUSBYMEMBER: Entry = Entry::new("georadiusbymember", -5, Group::Geo,
         "key member radius% (unit:M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
          [count:COUNT count# [ANY]] [order:ASC|DESC] [STORE key] [STOREDIST key]",
     )
-    .runs::<GeoSearch>(|args| search(args, SearchVariant::Member))
-    .or::<GeoSearchStore>()
+    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::Member))
+    .also::<GeoSearchStore>()
     .doc(FOUND, "Returns or stores the members within a radius of a member.");
 
 const GEORADIUSBYMEMBER_RO: Entry = Entry::new("georadiusbymember_ro", -5, Group::Geo, "3.2.10")
@@ -112,7 +112,7 @@ const GEORADIUSBYMEMBER_RO: Entry = Entry::new("georadiusbymember_ro", -5, Group
         "key member radius% (unit:M|KM|FT|MI) [WITHCOORD] [WITHDIST] [WITHHASH] \
          [count:COUNT count# [ANY]] [order:ASC|DESC]",
     )
-    .runs::<GeoSearch>(|args| search(args, SearchVariant::MemberRead))
+    .parses_to::<GeoSearch>(|args| search(args, SearchVariant::MemberRead))
     .doc(FOUND, "Read-only variant of GEORADIUSBYMEMBER.");
 
 command! {
@@ -259,17 +259,17 @@ struct SearchOptions {
     member: Option<Bytes>,
 }
 
-fn search(args: &Args<'_>, form: SearchVariant) -> Result<Parsed, Reply> {
-    let key = args.at(if form == SearchVariant::SearchStore { 2 } else { 1 });
+fn search(args: &Args<'_>, variant: SearchVariant) -> Result<Parsed, Reply> {
+    let key = args.at(if variant == SearchVariant::SearchStore { 2 } else { 1 });
     let mut options = SearchOptions::default();
-    let refusal = match options.read(args, form, true) {
-        Ok(()) => return Ok(options.command(key, form)),
+    let refusal = match options.read(args, variant, true) {
+        Ok(()) => return Ok(options.command(key, variant)),
         Err(refusal) => refusal,
     };
     // Redis validates fewer arguments if the key is absent, so parse again for that case.
-    let mut others = SearchOptions::default();
-    let absent = match others.read(args, form, false) {
-        Ok(()) if others.to.is_none() => Reply::Array(Vec::new()),
+    let mut if_absent = SearchOptions::default();
+    let absent = match if_absent.read(args, variant, false) {
+        Ok(()) if if_absent.to.is_none() => Reply::Array(Vec::new()),
         Ok(()) => refusal.clone(),
         Err(refusal) => refusal,
     };
@@ -277,11 +277,16 @@ fn search(args: &Args<'_>, form: SearchVariant) -> Result<Parsed, Reply> {
 }
 
 impl SearchOptions {
-    /// Parses a request in the same order as Redis. `is_there` says whether to assume that the key
+    /// Parses a request in the same order as Redis. `key_exists` says whether to assume that the key
     /// exists.
-    fn read(&mut self, args: &Args<'_>, form: SearchVariant, is_there: bool) -> Result<(), Reply> {
-        let is_search = matches!(form, SearchVariant::Search | SearchVariant::SearchStore);
-        let mut rest = match form {
+    fn read(
+        &mut self,
+        args: &Args<'_>,
+        variant: SearchVariant,
+        key_exists: bool,
+    ) -> Result<(), Reply> {
+        let is_search = matches!(variant, SearchVariant::Search | SearchVariant::SearchStore);
+        let mut rest = match variant {
             SearchVariant::Search => &args[2..],
             SearchVariant::SearchStore => {
                 self.to = Some(args.at(1));
@@ -294,14 +299,14 @@ impl SearchOptions {
             }
             SearchVariant::Member | SearchVariant::MemberRead => {
                 self.look_for(&args[2]);
-                if is_there {
+                if key_exists {
                     self.circle(&args[3], &args[4])?;
                 }
                 &args[5..]
             }
         };
-        while let Some((option, others)) = rest.split_first() {
-            rest = self.option(option, others, form)?;
+        while let Some((option, tail)) = rest.split_first() {
+            rest = self.option(option, tail, variant)?;
         }
         self.check(&args[0], is_search)
     }
@@ -311,11 +316,11 @@ impl SearchOptions {
         &mut self,
         option: &Bytes,
         rest: &'a [Bytes],
-        form: SearchVariant,
+        variant: SearchVariant,
     ) -> Result<&'a [Bytes], Reply> {
         let is = |word| is(option, word);
-        let is_search = matches!(form, SearchVariant::Search | SearchVariant::SearchStore);
-        let may_store = matches!(form, SearchVariant::Radius | SearchVariant::Member);
+        let is_search = matches!(variant, SearchVariant::Search | SearchVariant::SearchStore);
+        let may_store = matches!(variant, SearchVariant::Radius | SearchVariant::Member);
         match rest {
             _ if is("WITHDIST") => self.shows.distances = true,
             _ if is("WITHHASH") => self.shows.scores = true,
@@ -332,7 +337,9 @@ impl SearchOptions {
                 (self.to, self.has_distances) = (Some(to.clone()), is("STOREDIST"));
                 return Ok(rest);
             }
-            _ if form == SearchVariant::SearchStore && is("STOREDIST") => self.has_distances = true,
+            _ if variant == SearchVariant::SearchStore && is("STOREDIST") => {
+                self.has_distances = true
+            }
             [member, rest @ ..]
                 if is_search
                     && is("FROMMEMBER")
@@ -399,11 +406,11 @@ impl SearchOptions {
                 false => error::RADIUS_STORE_SHOWS,
             }));
         }
-        let missing = |what: &str| {
+        let missing = |options: &str| {
             let command = error::shown(command, usize::MAX);
             error::made(&[
                 b"ERR exactly one of ",
-                what.as_bytes(),
+                options.as_bytes(),
                 b" can be specified for ",
                 command,
             ])
@@ -420,7 +427,7 @@ impl SearchOptions {
         Ok(())
     }
 
-    fn command(self, key: Bytes, form: SearchVariant) -> Parsed {
+    fn command(self, key: Bytes, variant: SearchVariant) -> Parsed {
         let order = match self.order {
             Some(order) => order,
             None if self.count > 0 && !self.any => Order::Near,
@@ -439,7 +446,7 @@ impl SearchOptions {
             None => GeoSearch { key, around, shows: self.shows }.into(),
             Some(to) => {
                 let (has_distances, is_search) =
-                    (self.has_distances, form == SearchVariant::SearchStore);
+                    (self.has_distances, variant == SearchVariant::SearchStore);
                 GeoSearchStore { to, key, around, has_distances, is_search }.into()
             }
         }
@@ -451,14 +458,14 @@ fn center(longitude: &Bytes, latitude: &Bytes) -> Result<Center, Reply> {
     Ok(Center::Place { longitude, latitude })
 }
 
-fn distance(argument: &Bytes, refusal: &'static str) -> Result<f64, Reply> {
-    text::parse_f64(argument).ok_or_else(|| error::fixed(refusal))
+fn distance(argument: &Bytes, message: &'static str) -> Result<f64, Reply> {
+    text::parse_f64(argument).ok_or_else(|| error::fixed(message))
 }
 
 /// A search result.
 struct GeoMatch {
     member: Scored,
-    place: Place,
+    point: Place,
     /// The distance from the centre, in metres.
     distance: f64,
 }
@@ -480,42 +487,46 @@ impl Around {
             }
         };
         let ranks = area.scores(center).into_iter().map(|scores| {
-            set.span(false, |one| one.score < scores.start, |one| one.score >= scores.end)
+            set.span(
+                false,
+                |member| member.score < scores.start,
+                |member| member.score >= scores.end,
+            )
         });
         Ok((center, area, ranks.collect()))
     }
 
-    /// Returns whether the search visits at most `most` members.
-    fn ends_within(&self, set: &SortedSet, most: usize) -> bool {
+    /// Returns whether the search visits at most `limit` members.
+    fn ends_within(&self, set: &SortedSet, limit: usize) -> bool {
         let Ok((center, area, ranks)) = self.cover(set) else { return true };
-        if ranks.iter().map(Range::len).sum::<usize>() <= most {
+        if ranks.iter().map(Range::len).sum::<usize>() <= limit {
             return true;
         }
-        let wanted = usize::try_from(self.count).unwrap_or(usize::MAX);
+        let count = usize::try_from(self.count).unwrap_or(usize::MAX);
         let is_inside =
             |member: &&Scored| area.distance(center, Place::of_score(member.score)).is_some();
         let members = ranks.into_iter().flat_map(|ranks| set.range(ranks));
-        self.any && members.take(most).filter(is_inside).take(wanted).count() == wanted
+        self.any && members.take(limit).filter(is_inside).take(count).count() == count
     }
 
     fn find(&self, set: &SortedSet) -> Result<Vec<GeoMatch>, Reply> {
         let (center, area, ranks) = self.cover(set)?;
         let members = ranks.into_iter().flat_map(|ranks| set.range(ranks));
-        let found = members.filter_map(|member| {
-            let place = Place::of_score(member.score);
-            let distance = area.distance(center, place)?;
-            Some(GeoMatch { member: member.clone(), place, distance })
+        let matches = members.filter_map(|member| {
+            let point = Place::of_score(member.score);
+            let distance = area.distance(center, point)?;
+            Some(GeoMatch { member: member.clone(), point, distance })
         });
-        let most = if self.count == 0 { usize::MAX } else { self.count as usize };
-        let mut found: Vec<GeoMatch> =
-            found.take(if self.any { most } else { usize::MAX }).collect();
+        let limit = if self.count == 0 { usize::MAX } else { self.count as usize };
+        let mut matches: Vec<GeoMatch> =
+            matches.take(if self.any { limit } else { usize::MAX }).collect();
         match self.order {
             Order::Any => {}
-            Order::Near => found.sort_by(|one, other| one.distance.total_cmp(&other.distance)),
-            Order::Far => found.sort_by(|one, other| other.distance.total_cmp(&one.distance)),
+            Order::Near => matches.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
+            Order::Far => matches.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
         }
-        found.truncate(most);
-        Ok(found)
+        matches.truncate(limit);
+        Ok(matches)
     }
 }
 
@@ -529,7 +540,7 @@ impl ReadCommand for GeoSearch {
         let Some(set) = look_up::<SortedSet>(state, &self.key)? else {
             return Ok(Reply::Array(Vec::new()));
         };
-        let answer = |found: GeoMatch| {
+        let describe = |found: GeoMatch| {
             let name = bulk(&found.member.name);
             if self.shows == Shows::default() {
                 return name;
@@ -538,13 +549,13 @@ impl ReadCommand for GeoSearch {
             let parts = [
                 distances.then(|| shown(found.distance / self.around.unit)),
                 scores.then_some(Reply::Integer(found.member.score as i64)),
-                places.then(|| coordinates(found.place)),
+                places.then(|| coordinates(found.point)),
             ];
             Reply::Array([Some(name)].into_iter().chain(parts).flatten().collect())
         };
         let found = self.around.find(&set)?;
         state.meter().scan_elements(&self.key, STORE_PASSES * found.len(), 0)?;
-        state.meter().collect(found.into_iter().map(answer)).map(Reply::Array)
+        state.meter().collect(found.into_iter().map(describe)).map(Reply::Array)
     }
 
     fn cost(&self) -> Cost {

@@ -17,7 +17,7 @@ const BLPOP: Entry = Entry::new("blpop", -3, Group::List, "2.0.0")
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout:double")
     .parser(|args| pop(args, End::Left))
-    .waits(|args| wait_to_pop(args, End::Left))
+    .blocks(|args| wait_to_pop(args, End::Left))
     .doc(
         "O(N) in the number of keys",
         "Pops the head of the first non-empty list, blocking while all are empty.",
@@ -29,7 +29,7 @@ const BRPOP: Entry = Entry::new("brpop", -3, Group::List, "2.0.0")
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout:double")
     .parser(|args| pop(args, End::Right))
-    .waits(|args| wait_to_pop(args, End::Right))
+    .blocks(|args| wait_to_pop(args, End::Right))
     .doc(
         "O(N) in the number of keys",
         "Pops the tail of the first non-empty list, blocking while all are empty.",
@@ -65,7 +65,7 @@ const BLMPOP: Entry = Entry::new("blmpop", -5, Group::List, "7.0.0")
         let (keys, end, count, _) = pop_many(args)?;
         Ok(PopFirst { keys, end, count: Some(count) }.into())
     })
-    .waits(|args| {
+    .blocks(|args| {
         let (keys, end, count, timeout_ms) = pop_many(args)?;
         Ok(Some(of_keys(&keys, end, Some(count), timeout_ms)))
     })
@@ -92,7 +92,7 @@ const BLMOVE: Entry = Entry::new("blmove", 6, Group::List, "6.2.0")
         timeout(args.last())?;
         Ok(command.into())
     })
-    .waits(|args| wait_to_move(args, end(args.get(3))?, end(args.get(4))?))
+    .blocks(|args| wait_to_move(args, end(args.get(3))?, end(args.get(4))?))
     .doc("O(1)", "Blocking variant of LMOVE.");
 
 const BRPOPLPUSH: Entry = Entry::new("brpoplpush", 4, Group::List, "2.2.0")
@@ -105,7 +105,7 @@ const BRPOPLPUSH: Entry = Entry::new("brpoplpush", 4, Group::List, "2.2.0")
         let (from, to, pop, push) = (args.at(1), args.at(2), End::Right, End::Left);
         Ok(LMove { from, to, pop, push }.into())
     })
-    .waits(|args| wait_to_move(args, End::Right, End::Left))
+    .blocks(|args| wait_to_move(args, End::Right, End::Left))
     .doc("O(1)", "Blocking variant of RPOPLPUSH.");
 
 fn wait_to_move(args: &Args<'_>, pop: End, push: End) -> Result<Option<Blocking>, Reply> {

@@ -33,7 +33,7 @@ const LPUSH: Entry = Entry::new("lpush", -3, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key element...")
-    .runs::<Push>(|args| push(args, End::Left, false))
+    .parses_to::<Push>(|args| push(args, End::Left, false))
     .doc("O(N) in the number of elements given", "Pushes elements onto the head of a list.");
 
 const RPUSH: Entry = Entry::new("rpush", -3, Group::List, "1.0.0")
@@ -41,7 +41,7 @@ const RPUSH: Entry = Entry::new("rpush", -3, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key element...")
-    .runs::<Push>(|args| push(args, End::Right, false))
+    .parses_to::<Push>(|args| push(args, End::Right, false))
     .doc("O(N) in the number of elements given", "Pushes elements onto the tail of a list.");
 
 const LPUSHX: Entry = Entry::new("lpushx", -3, Group::List, "2.2.0")
@@ -49,7 +49,7 @@ const LPUSHX: Entry = Entry::new("lpushx", -3, Group::List, "2.2.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key element...")
-    .runs::<Push>(|args| push(args, End::Left, true))
+    .parses_to::<Push>(|args| push(args, End::Left, true))
     .doc("O(N) in the number of elements given", "Pushes like LPUSH, but only if the list exists.");
 
 const RPUSHX: Entry = Entry::new("rpushx", -3, Group::List, "2.2.0")
@@ -57,7 +57,7 @@ const RPUSHX: Entry = Entry::new("rpushx", -3, Group::List, "2.2.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key element...")
-    .runs::<Push>(|args| push(args, End::Right, true))
+    .parses_to::<Push>(|args| push(args, End::Right, true))
     .doc("O(N) in the number of elements given", "Pushes like RPUSH, but only if the list exists.");
 
 command! {
@@ -112,7 +112,7 @@ const LPOP: Entry = Entry::new("lpop", -2, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .syntax("key [count]")
-    .runs::<Pop>(|args| pop(args, End::Left, "lpop"))
+    .parses_to::<Pop>(|args| pop(args, End::Left, "lpop"))
     .doc("O(N) in the number of elements answered", "Pops elements from the head of a list.");
 
 const RPOP: Entry = Entry::new("rpop", -2, Group::List, "1.0.0")
@@ -120,7 +120,7 @@ const RPOP: Entry = Entry::new("rpop", -2, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .syntax("key [count]")
-    .runs::<Pop>(|args| pop(args, End::Right, "rpop"))
+    .parses_to::<Pop>(|args| pop(args, End::Right, "rpop"))
     .doc("O(N) in the number of elements answered", "Pops elements from the tail of a list.");
 
 command! {
@@ -142,15 +142,15 @@ fn pop(args: &Args<'_>, end: End, command: &str) -> Result<Parsed, Reply> {
     Ok(Pop { key: args.at(1), end, count }.into())
 }
 
-/// Parses an integer of at least `least`, and otherwise fails with `text`.
+/// Parses an integer of at least `min`, and otherwise fails with `text`.
 pub(crate) fn at_least(
-    least: i64,
+    min: i64,
     argument: Option<&Bytes>,
     text: &'static str,
 ) -> Result<u64, Reply> {
     let number = argument.and_then(|argument| text::parse_i64(argument));
     match number {
-        Some(number) if number >= least => Ok(number.unsigned_abs()),
+        Some(number) if number >= min => Ok(number.unsigned_abs()),
         _ => Err(error::fixed(text)),
     }
 }
@@ -178,7 +178,7 @@ impl WriteCommand for Pop {
 /// Pops up to `count` elements from `end`, outermost first.
 fn take(meter: Meter<'_>, list: &mut List, end: End, count: u64) -> Result<Vec<Reply>, Reply> {
     let count = usize::try_from(count).unwrap_or(usize::MAX).min(list.len());
-    let (range, taken) = match end {
+    let (range, elements) = match end {
         End::Left => (0..count, meter.collect(list.range(0..count).map(bulk))?),
         End::Right => {
             let range = list.len() - count..list.len();
@@ -186,7 +186,7 @@ fn take(meter: Meter<'_>, list: &mut List, end: End, count: u64) -> Result<Vec<R
         }
     };
     list.remove_range(range);
-    Ok(taken)
+    Ok(elements)
 }
 
 const LLEN: Entry = Entry::new("llen", 2, Group::List, "1.0.0")
@@ -194,7 +194,7 @@ const LLEN: Entry = Entry::new("llen", 2, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key")
-    .runs::<LLen>(|args| Ok(LLen { key: args.at(1) }.into()))
+    .parses_to::<LLen>(|args| Ok(LLen { key: args.at(1) }.into()))
     .doc("O(1)", "Returns a list's length.");
 
 command! {
@@ -217,7 +217,7 @@ const LRANGE: Entry = Entry::new("lrange", 4, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key start:integer stop:integer")
-    .runs::<LRange>(|args| {
+    .parses_to::<LRange>(|args| {
         Ok(LRange { key: args.at(1), start: args.integer(2)?, stop: args.integer(3)? }.into())
     })
     .doc("O(N) in the number of elements answered", "Returns the elements in an index range.");
@@ -250,7 +250,8 @@ impl ReadCommand for LRange {
 /// from the end.
 fn span(start: i64, stop: i64, len: usize) -> Range<usize> {
     let len = i64::try_from(len).unwrap_or(i64::MAX);
-    let from_front = |place: i64| if place < 0 { place.saturating_add(len) } else { place };
+    let from_front =
+        |position: i64| if position < 0 { position.saturating_add(len) } else { position };
     let start = from_front(start).clamp(0, len);
     let end = from_front(stop).saturating_add(1).clamp(start, len);
     start as usize..end as usize
@@ -259,8 +260,8 @@ fn span(start: i64, stop: i64, len: usize) -> Range<usize> {
 /// Resolves an index, or returns `None` if it is out of range. Negative indexes count from the end.
 fn place(index: i64, len: usize) -> Option<usize> {
     let from_end = |index: i64| len.checked_sub(usize::try_from(index.unsigned_abs()).ok()?);
-    let place = usize::try_from(index).ok().or_else(|| from_end(index));
-    place.filter(|&place| place < len)
+    let position = usize::try_from(index).ok().or_else(|| from_end(index));
+    position.filter(|&position| position < len)
 }
 
 const LINDEX: Entry = Entry::new("lindex", 3, Group::List, "1.0.0")
@@ -268,7 +269,7 @@ const LINDEX: Entry = Entry::new("lindex", 3, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key index:integer")
-    .runs::<LIndex>(|args| {
+    .parses_to::<LIndex>(|args| {
         Ok(match args.integer(2) {
             Ok(index) => LIndex { key: args.at(1), index }.into(),
             Err(error) => if_list(args.at(1), error, Reply::Nil),
@@ -303,7 +304,7 @@ const LSET: Entry = Entry::new("lset", 4, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key index:integer element")
-    .runs::<LSet>(|args| {
+    .parses_to::<LSet>(|args| {
         Ok(match args.integer(2) {
             Ok(index) => LSet { key: args.at(1), index, element: args.at(3) }.into(),
             Err(error) => if_list(args.at(1), error, error::fixed(error::NO_SUCH_KEY)),
@@ -334,7 +335,7 @@ const LINSERT: Entry = Entry::new("linsert", 5, Group::List, "2.2.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key (where:BEFORE|AFTER) pivot element")
-    .runs::<LInsert>(|args| {
+    .parses_to::<LInsert>(|args| {
         let is_behind = match &args[2] {
             side if is(side, "AFTER") => true,
             side if is(side, "BEFORE") => false,
@@ -365,9 +366,9 @@ impl WriteCommand for LInsert {
         let Some((mut list, expires)) = collection::<List>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let found = list.iter().position(|element| *element == self.pivot);
-        charge_search(state.meter(), &self.key, found.unwrap_or(list.len()), &self.pivot)?;
-        let Some(at) = found else {
+        let position = list.iter().position(|element| *element == self.pivot);
+        charge_search(state.meter(), &self.key, position.unwrap_or(list.len()), &self.pivot)?;
+        let Some(at) = position else {
             return Ok(Reply::Integer(-1));
         };
         list.insert(at + usize::from(self.is_behind), &self.element);
@@ -382,7 +383,7 @@ const LREM: Entry = Entry::new("lrem", 4, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key count:integer element")
-    .runs::<LRem>(|args| {
+    .parses_to::<LRem>(|args| {
         Ok(LRem { key: args.at(1), count: args.integer(2)?, element: args.at(3) }.into())
     })
     .doc("O(N) in the length of the list", "Removes occurrences of an element from a list.");
@@ -408,26 +409,26 @@ impl WriteCommand for LRem {
             count => usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX),
         };
         let is_equal = |(_, element): &(usize, &Blob)| **element == self.element;
-        let all = list.iter().enumerate().filter(is_equal).map(|(at, _)| at);
-        let places: Vec<usize> = if self.count < 0 {
-            let mut last: Vec<usize> = all.rev().take(count).collect();
+        let matches = list.iter().enumerate().filter(is_equal).map(|(at, _)| at);
+        let indexes: Vec<usize> = if self.count < 0 {
+            let mut last: Vec<usize> = matches.rev().take(count).collect();
             last.reverse();
             last
         } else {
-            all.take(count).collect()
+            matches.take(count).collect()
         };
-        let compared = match (places.first(), places.last()) {
-            (Some(first), _) if places.len() == count && self.count < 0 => list.len() - first,
-            (_, Some(last)) if places.len() == count => last + 1,
+        let compared = match (indexes.first(), indexes.last()) {
+            (Some(first), _) if indexes.len() == count && self.count < 0 => list.len() - first,
+            (_, Some(last)) if indexes.len() == count => last + 1,
             _ => list.len(),
         };
         charge_search(state.meter(), &self.key, compared, &self.element)?;
-        if !places.is_empty() {
-            list.remove_all(&places);
+        if !indexes.is_empty() {
+            list.remove_all(&indexes);
             state.tell(EventClass::List, "lrem", &self.key);
             keep(state, &self.key, &list, expires);
         }
-        Ok(length(places.len()))
+        Ok(length(indexes.len()))
     }
 
     fn only_frees(&self, _: LogTime) -> bool {
@@ -440,7 +441,7 @@ const LTRIM: Entry = Entry::new("ltrim", 4, Group::List, "1.0.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key start:integer stop:integer")
-    .runs::<LTrim>(|args| {
+    .parses_to::<LTrim>(|args| {
         Ok(LTrim { key: args.at(1), start: args.integer(2)?, stop: args.integer(3)? }.into())
     })
     .doc("O(N) in the number of elements removed", "Trims a list to an index range.");
@@ -472,7 +473,7 @@ const LPOS: Entry = Entry::new("lpos", -3, Group::List, "6.0.6")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key element [RANK rank] [COUNT num-matches] [MAXLEN len]")
-    .runs::<LPos>(position)
+    .parses_to::<LPos>(position)
     .doc("O(N) in the length of the list", "Returns the indexes at which an element occurs.");
 
 command! {
@@ -565,9 +566,10 @@ impl ReadCommand for LPos {
 
     fn is_short(&self, state: &dyn Access) -> bool {
         let Ok(Some(list)) = look_up::<List>(state, &self.key) else { return true };
-        let (most, wanted) = (short_search_max(list.len()), self.wanted());
-        or_all(self.compared_max).min(list.len()) <= most
-            || wanted <= most && self.positions(self.candidates(&list).take(most)).count() == wanted
+        let (limit, wanted) = (short_search_max(list.len()), self.wanted());
+        or_all(self.compared_max).min(list.len()) <= limit
+            || wanted <= limit
+                && self.positions(self.candidates(&list).take(limit)).count() == wanted
     }
 
     fn long_from(&self) -> usize {
@@ -580,7 +582,7 @@ const LMOVE: Entry = Entry::new("lmove", 5, Group::List, "6.2.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
     .syntax("source:key destination:key (wherefrom:LEFT|RIGHT) (whereto:LEFT|RIGHT)")
-    .runs::<LMove>(|args| {
+    .parses_to::<LMove>(|args| {
         let (pop, push) = (end(args.get(3))?, end(args.get(4))?);
         Ok(LMove { from: args.at(1), to: args.at(2), pop, push }.into())
     })
@@ -591,7 +593,7 @@ const RPOPLPUSH: Entry = Entry::new("rpoplpush", 3, Group::List, "1.2.0")
     .categories(&[Category::List])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
     .syntax("source:key destination:key")
-    .runs::<LMove>(|args| {
+    .parses_to::<LMove>(|args| {
         let (pop, push) = (End::Right, End::Left);
         Ok(LMove { from: args.at(1), to: args.at(2), pop, push }.into())
     })
@@ -623,12 +625,13 @@ impl WriteCommand for LMove {
         let Some((mut from, from_expires)) = collection::<List>(state, &self.from)? else {
             return Ok(Reply::Nil);
         };
-        let other = if self.from == self.to { None } else { collection::<List>(state, &self.to)? };
+        let destination =
+            if self.from == self.to { None } else { collection::<List>(state, &self.to)? };
         let Some(element) = from.pop(self.pop) else { return Ok(Reply::Nil) };
         if self.from == self.to {
             from.push(self.push, &element);
         } else {
-            let (mut to, to_expires) = other.unwrap_or_default();
+            let (mut to, to_expires) = destination.unwrap_or_default();
             to.push(self.push, &element);
             keep(state, &self.to, &to, to_expires);
         }
@@ -652,7 +655,7 @@ const LMPOP: Entry = Entry::new("lmpop", -4, Group::List, "7.0.0")
         find: Find::Count { at: 0, first: 1, step: 1 },
     }])
     .syntax("numkeys:integer key... (where:LEFT|RIGHT) [COUNT count]")
-    .runs::<PopFirst>(|args| {
+    .parses_to::<PopFirst>(|args| {
         let (keys, rest) = counted_keys(args, 1)?;
         let (end, count) = (end(rest.first())?, pop_count(&rest[1..])?);
         Ok(PopFirst { keys: keys.to_vec(), end, count: Some(count) }.into())
@@ -718,7 +721,9 @@ impl WriteCommand for PopFirst {
     }
 
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
-        self.keys.iter().try_fold(0, |sum: u64, key| Ok(sum.saturating_add(elements(state, key)?)))
+        self.keys
+            .iter()
+            .try_fold(0, |total: u64, key| Ok(total.saturating_add(elements(state, key)?)))
     }
 }
 
@@ -726,14 +731,14 @@ fn elements(state: &dyn Access, key: &[u8]) -> Result<u64, Reply> {
     Ok(collection::<List>(state, key)?.map_or(0, |(list, _)| list.len() as u64))
 }
 
-/// Charges a search that compared `wanted` with `compared` elements.
+/// Charges a search that compared `needle` with `compared` elements.
 fn charge_search(
     meter: Meter<'_>,
     key: &[u8],
     compared: usize,
-    wanted: &[u8],
+    needle: &[u8],
 ) -> Result<(), Reply> {
     // Most elements differ in their length or their first bytes.
-    let steps = ELEMENT_STEPS / 32 + wanted.len() as u64 / 64;
+    let steps = ELEMENT_STEPS / 32 + needle.len() as u64 / 64;
     meter.scan(key, (compared as u64).saturating_mul(steps))
 }

@@ -29,7 +29,9 @@ const SUNION: Entry = Entry::new("sunion", -2, Group::Set, "1.0.0")
     .keys(&[KeySpec::new("RO access", 1, -1, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key...")
-    .runs::<SCombine>(|args| Ok(SCombine { keys: args.from(1), by: Combination::Union }.into()))
+    .parses_to::<SCombine>(
+        |args| Ok(SCombine { keys: args.from(1), by: Combination::Union }.into()),
+    )
     .doc("O(N) in the number of all members", "Returns the union of sets.");
 
 const SINTER: Entry = Entry::new("sinter", -2, Group::Set, "1.0.0")
@@ -38,7 +40,7 @@ const SINTER: Entry = Entry::new("sinter", -2, Group::Set, "1.0.0")
     .keys(&[KeySpec::new("RO access", 1, -1, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key...")
-    .runs::<SCombine>(|args| {
+    .parses_to::<SCombine>(|args| {
         Ok(SCombine { keys: args.from(1), by: Combination::Intersection }.into())
     })
     .doc("O(N*M) for M sets, the smallest with N members", "Returns the intersection of sets.");
@@ -49,9 +51,9 @@ const SDIFF: Entry = Entry::new("sdiff", -2, Group::Set, "1.0.0")
     .keys(&[KeySpec::new("RO access", 1, -1, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key...")
-    .runs::<SCombine>(
-        |args| Ok(SCombine { keys: args.from(1), by: Combination::Difference }.into()),
-    )
+    .parses_to::<SCombine>(|args| {
+        Ok(SCombine { keys: args.from(1), by: Combination::Difference }.into())
+    })
     .doc(
         "O(N) in the number of all members",
         "Returns the members of the first set that are in none of the others.",
@@ -103,7 +105,7 @@ const SUNIONSTORE: Entry = Entry::new("sunionstore", -3, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), KeySpec::new("RO access", 2, -1, 1)])
     .syntax("destination key...")
-    .runs::<SCombineStore>(|args| store(args, Combination::Union))
+    .parses_to::<SCombineStore>(|args| store(args, Combination::Union))
     .doc("O(N) in the number of all members", "Stores the result of SUNION in a key.");
 
 const SINTERSTORE: Entry = Entry::new("sinterstore", -3, Group::Set, "1.0.0")
@@ -111,7 +113,7 @@ const SINTERSTORE: Entry = Entry::new("sinterstore", -3, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("RW update", 1, 0, 1), KeySpec::new("RO access", 2, -1, 1)])
     .syntax("destination key...")
-    .runs::<SCombineStore>(|args| store(args, Combination::Intersection))
+    .parses_to::<SCombineStore>(|args| store(args, Combination::Intersection))
     .doc("O(N*M) for M sets, the smallest with N members", "Stores the result of SINTER in a key.");
 
 const SDIFFSTORE: Entry = Entry::new("sdiffstore", -3, Group::Set, "1.0.0")
@@ -119,7 +121,7 @@ const SDIFFSTORE: Entry = Entry::new("sdiffstore", -3, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), KeySpec::new("RO access", 2, -1, 1)])
     .syntax("destination key...")
-    .runs::<SCombineStore>(|args| store(args, Combination::Difference))
+    .parses_to::<SCombineStore>(|args| store(args, Combination::Difference))
     .doc("O(N) in the number of all members", "Stores the result of SDIFF in a key.");
 
 command! {
@@ -160,7 +162,7 @@ const SINTERCARD: Entry = Entry::new("sintercard", -3, Group::Set, "7.0.0")
         find: Find::Count { at: 0, first: 1, step: 1 },
     }])
     .syntax("numkeys# key... [LIMIT limit#]")
-    .runs::<SInterCard>(count)
+    .parses_to::<SInterCard>(count)
     .doc(
         "O(N*M) for M sets, the smallest with N members",
         "Returns the cardinality of the intersection of sets.",
@@ -227,11 +229,11 @@ pub(in crate::command) fn is_short_intersection(
     let (Some(smallest), Some(largest)) = (lengths.iter().min(), lengths.iter().max()) else {
         return true;
     };
-    let most = short_search_max(*largest) / (lengths.len() - 1).max(1);
+    let lookups_max = short_search_max(*largest) / (lengths.len() - 1).max(1);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    *smallest <= most
-        || (1..=most).contains(&limit)
-            && hits.take(most).filter(|hit| *hit).take(limit).count() == limit
+    *smallest <= lookups_max
+        || (1..=lookups_max).contains(&limit)
+            && hits.take(lookups_max).filter(|hit| *hit).take(limit).count() == limit
 }
 
 fn intersects_quickly(state: &dyn Access, keys: &[Bytes], limit: u64) -> bool {
@@ -314,24 +316,28 @@ fn combined(mut sets: Vec<Set>, by: Combination) -> Set {
         }
         Combination::Intersection => Set::of(common(&sets).collect()),
         Combination::Difference => {
-            let mut rest = sets.remove(0);
+            let mut difference = sets.remove(0);
             let others: usize = sets.iter().map(Set::len).sum();
-            if others < rest.len() {
+            if others < difference.len() {
                 for member in sets.iter().flat_map(Set::iter) {
-                    rest.remove(&member);
+                    difference.remove(&member);
                 }
-                return rest.settled();
+                return difference.settled();
             }
             // Scanning a smaller set once is cheaper than probing it for each member of the first.
             let (smaller, larger): (Vec<_>, Vec<_>) =
-                sets.iter().partition(|set| set.len() < rest.len());
+                sets.iter().partition(|set| set.len() < difference.len());
             let mut excluded = BTreeSet::new();
-            excluded
-                .extend(smaller.into_iter().flat_map(Set::iter).filter(|one| rest.contains(one)));
-            let is_only_there = |member: &Bytes| {
+            excluded.extend(
+                smaller
+                    .into_iter()
+                    .flat_map(Set::iter)
+                    .filter(|member| difference.contains(member)),
+            );
+            let is_exclusive = |member: &Bytes| {
                 !excluded.contains(member) && !larger.iter().any(|set| set.contains(member))
             };
-            Set::of(rest.iter().filter(is_only_there).collect())
+            Set::of(difference.iter().filter(is_exclusive).collect())
         }
     }
 }

@@ -35,7 +35,7 @@ const SADD: Entry = Entry::new("sadd", -3, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("RW insert", 1, 0, 1)])
     .syntax("key member...")
-    .runs::<SAdd>(|args| Ok(SAdd { key: args.at(1), members: args.from(2) }.into()))
+    .parses_to::<SAdd>(|args| Ok(SAdd { key: args.at(1), members: args.from(2) }.into()))
     .doc("O(1) for each member", "Adds members to a set.");
 
 command! {
@@ -45,14 +45,14 @@ command! {
 
 impl WriteCommand for SAdd {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let new = extend(state, &self.key, |set: &mut Set| {
-            let new = self.members.iter().filter(|member| set.insert(member)).count();
-            Ok((new, new > 0))
+        let added = extend(state, &self.key, |set: &mut Set| {
+            let added = self.members.iter().filter(|member| set.insert(member)).count();
+            Ok((added, added > 0))
         })?;
-        if new > 0 {
+        if added > 0 {
             state.tell(EventClass::Set, "sadd", &self.key);
         }
-        Ok(length(new))
+        Ok(length(added))
     }
 }
 
@@ -61,7 +61,7 @@ const SREM: Entry = Entry::new("srem", -3, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key member...")
-    .runs::<SRem>(|args| Ok(SRem { key: args.at(1), members: args.from(2) }.into()))
+    .parses_to::<SRem>(|args| Ok(SRem { key: args.at(1), members: args.from(2) }.into()))
     .doc("O(1) for each member", "Removes members from a set.");
 
 command! {
@@ -74,12 +74,12 @@ impl WriteCommand for SRem {
         let Some((mut set, expires)) = collection::<Set>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let gone = self.members.iter().filter(|member| set.remove(member)).count();
-        if gone > 0 {
+        let removed = self.members.iter().filter(|member| set.remove(member)).count();
+        if removed > 0 {
             state.tell(EventClass::Set, "srem", &self.key);
             keep(state, &self.key, &set, expires);
         }
-        Ok(length(gone))
+        Ok(length(removed))
     }
 
     fn only_frees(&self, _: LogTime) -> bool {
@@ -92,7 +92,9 @@ const SMOVE: Entry = Entry::new("smove", 4, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1), KeySpec::new("RW insert", 2, 0, 1)])
     .syntax("source destination member")
-    .runs::<SMove>(|args| Ok(SMove { from: args.at(1), to: args.at(2), member: args.at(3) }.into()))
+    .parses_to::<SMove>(|args| {
+        Ok(SMove { from: args.at(1), to: args.at(2), member: args.at(3) }.into())
+    })
     .doc("O(1)", "Moves a member from one set to another.");
 
 command! {
@@ -106,7 +108,7 @@ impl WriteCommand for SMove {
         let Some((mut source, expires)) = collection::<Set>(state, from)? else {
             return Ok(Reply::Integer(0));
         };
-        let (mut target, its_expiry) = collection::<Set>(state, to)?.unwrap_or_default();
+        let (mut target, target_expires) = collection::<Set>(state, to)?.unwrap_or_default();
         if from == to || !source.remove(member) {
             return Ok(Reply::Integer(i64::from(source.contains(member))));
         }
@@ -115,7 +117,7 @@ impl WriteCommand for SMove {
         state.tell(EventClass::Set, "srem", from);
         keep(state, from, &source, expires);
         if is_new {
-            keep(state, to, &target, its_expiry);
+            keep(state, to, &target, target_expires);
             state.tell(EventClass::Set, "sadd", to);
         }
         Ok(Reply::Integer(1))
@@ -127,7 +129,7 @@ const SISMEMBER: Entry = Entry::new("sismember", 3, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key member")
-    .runs::<SIsMember>(|args| Ok(SIsMember { key: args.at(1), member: args.at(2) }.into()))
+    .parses_to::<SIsMember>(|args| Ok(SIsMember { key: args.at(1), member: args.at(2) }.into()))
     .doc("O(1)", "Checks whether a set contains a member.");
 
 command! {
@@ -151,7 +153,9 @@ const SMISMEMBER: Entry = Entry::new("smismember", -3, Group::Set, "6.2.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key member...")
-    .runs::<SMIsMember>(|args| Ok(SMIsMember { key: args.at(1), members: args.from(2) }.into()))
+    .parses_to::<SMIsMember>(
+        |args| Ok(SMIsMember { key: args.at(1), members: args.from(2) }.into()),
+    )
     .doc("O(1) for each member", "Checks which of several members a set contains.");
 
 command! {
@@ -162,8 +166,8 @@ command! {
 impl ReadCommand for SMIsMember {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
-        let is_there = |member: &Bytes| Reply::Integer(i64::from(set.contains(member)));
-        Ok(Reply::Array(self.members.iter().map(is_there).collect()))
+        let contains = |member: &Bytes| Reply::Integer(i64::from(set.contains(member)));
+        Ok(Reply::Array(self.members.iter().map(contains).collect()))
     }
 }
 
@@ -172,7 +176,7 @@ const SCARD: Entry = Entry::new("scard", 2, Group::Set, "1.0.0")
     .categories(&[Category::Set])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key")
-    .runs::<SCard>(|args| Ok(SCard { key: args.at(1) }.into()))
+    .parses_to::<SCard>(|args| Ok(SCard { key: args.at(1) }.into()))
     .doc("O(1)", "Returns a set's cardinality.");
 
 command! {
@@ -196,7 +200,7 @@ const SMEMBERS: Entry = Entry::new("smembers", 2, Group::Set, "1.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output_order"])
     .syntax("key")
-    .runs::<SMembers>(|args| Ok(SMembers { key: args.at(1) }.into()))
+    .parses_to::<SMembers>(|args| Ok(SMembers { key: args.at(1) }.into()))
     .doc("O(N) in the number of members", "Returns all members of a set.");
 
 command! {
@@ -221,7 +225,7 @@ const SPOP: Entry = Entry::new("spop", -2, Group::Set, "1.0.0")
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key [count]")
-    .runs::<SPop>(pop)
+    .parses_to::<SPop>(pop)
     .doc("O(1) for each member", "Pops random members from a set.");
 
 command! {
@@ -241,23 +245,23 @@ fn pop(args: &Args<'_>) -> Result<Parsed, Reply> {
 impl WriteCommand for SPop {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let (mut set, expires) = collection::<Set>(state, &self.key)?.unwrap_or_default();
-        let places = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
-        let drawn: Vec<Bytes> = places.into_iter().filter_map(|at| set.at(at)).collect();
-        if !drawn.is_empty() {
+        let indexes = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
+        let sample: Vec<Bytes> = indexes.into_iter().filter_map(|at| set.at(at)).collect();
+        if !sample.is_empty() {
             state.tell(EventClass::Set, "spop", &self.key);
         }
-        if drawn.len() == set.len() {
+        if sample.len() == set.len() {
             state.delete(&self.key);
-        } else if !drawn.is_empty() {
-            for member in &drawn {
+        } else if !sample.is_empty() {
+            for member in &sample {
                 set.remove(member);
             }
             keep(state, &self.key, &set, expires);
         }
-        let mut drawn = drawn.into_iter().map(Reply::Bulk);
+        let mut sample = sample.into_iter().map(Reply::Bulk);
         Ok(match self.draw.count {
-            None => drawn.next().unwrap_or(Reply::Nil),
-            Some(_) => Reply::Set(drawn.collect()),
+            None => sample.next().unwrap_or(Reply::Nil),
+            Some(_) => Reply::Set(sample.collect()),
         })
     }
 
@@ -272,7 +276,7 @@ const SRANDMEMBER: Entry = Entry::new("srandmember", -2, Group::Set, "1.0.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key [count]")
-    .runs::<SRandMember>(|args| {
+    .parses_to::<SRandMember>(|args| {
         if args.len() > 3 {
             return fail(error::SYNTAX);
         }
@@ -290,11 +294,11 @@ command! {
 impl ReadCommand for SRandMember {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<Set>(state, &self.key)?.unwrap_or_default();
-        let places = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
-        let mut drawn = places.into_iter().filter_map(|at| set.at(at)).map(Reply::Bulk);
+        let indexes = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
+        let mut sample = indexes.into_iter().filter_map(|at| set.at(at)).map(Reply::Bulk);
         Ok(match self.draw.count {
-            None => drawn.next().unwrap_or(Reply::Nil),
-            Some(_) => Reply::Array(state.meter().collect(drawn)?),
+            None => sample.next().unwrap_or(Reply::Nil),
+            Some(_) => Reply::Array(state.meter().collect(sample)?),
         })
     }
 
@@ -309,7 +313,7 @@ const SSCAN: Entry = Entry::new("sscan", -3, Group::Set, "2.8.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key cursor [MATCH pattern] [COUNT count]")
-    .runs::<SScan>(|args| {
+    .parses_to::<SScan>(|args| {
         let key = args.at(1);
         walk(args, Kind::Set, |walk| SScan { key: key.clone(), walk }.into())
     })

@@ -23,7 +23,7 @@ const ZADD: Entry = Entry::new("zadd", -4, Group::SortedSet, "1.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key [condition:NX|XX] [comparison:GT|LT] [CH] [INCR] (score_member:score% member)...")
-    .runs::<ZAdd>(|args| add(args, ZAddAnswer::Added))
+    .parses_to::<ZAdd>(|args| add(args, ZAddAnswer::Added))
     .doc("O(log(N)) for each member", "Adds members to a sorted set, or updates their scores.");
 
 const ZINCRBY: Entry = Entry::new("zincrby", 4, Group::SortedSet, "1.2.0")
@@ -31,7 +31,7 @@ const ZINCRBY: Entry = Entry::new("zincrby", 4, Group::SortedSet, "1.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW access update", 1, 0, 1)])
     .syntax("key increment member")
-    .runs::<ZAdd>(|args| add(args, ZAddAnswer::Score))
+    .parses_to::<ZAdd>(|args| add(args, ZAddAnswer::Score))
     .doc("O(log(N))", "Increments a member's score.");
 
 command! {
@@ -76,7 +76,7 @@ tagged!(ZAddAnswer, "ZADD reply mode", { 0 => Added {} 1 => Changed {} 2 => Scor
 fn add(args: &Args<'_>, mut answer: ZAddAnswer) -> Result<Parsed, Reply> {
     let (mut absent, mut present, mut up, mut down) = (false, false, false, false);
     let mut rest = &args[2..];
-    while let Some((option, others)) = rest.split_first() {
+    while let Some((option, tail)) = rest.split_first() {
         if is(option, "NX") {
             absent = true;
         } else if is(option, "XX") {
@@ -92,7 +92,7 @@ fn add(args: &Args<'_>, mut answer: ZAddAnswer) -> Result<Parsed, Reply> {
         } else if answer == ZAddAnswer::Added {
             answer = ZAddAnswer::Changed;
         }
-        rest = others;
+        rest = tail;
     }
     if rest.is_empty() || !rest.len().is_multiple_of(2) {
         return fail(error::SYNTAX);
@@ -137,8 +137,12 @@ impl WriteCommand for ZAdd {
             Ok(((added, changed, last), changed > 0))
         })?;
         if changed > 0 {
-            let is_sum = self.answer == ZAddAnswer::Score;
-            state.tell(EventClass::SortedSet, if is_sum { "zincr" } else { "zadd" }, &self.key);
+            let is_increment = self.answer == ZAddAnswer::Score;
+            state.tell(
+                EventClass::SortedSet,
+                if is_increment { "zincr" } else { "zadd" },
+                &self.key,
+            );
         }
         Ok(match self.answer {
             ZAddAnswer::Added => length(added),

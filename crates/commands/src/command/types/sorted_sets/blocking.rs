@@ -22,8 +22,8 @@ const BZPOPMIN: Entry = Entry::new("bzpopmin", -3, Group::SortedSet, "5.0.0")
     .categories(&[Category::SortedSet, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout:double")
-    .runs::<BZPop>(|args| pop(args, End::Min))
-    .waits(|args| wait_to_pop(args, End::Min))
+    .parses_to::<BZPop>(|args| pop(args, End::Min))
+    .blocks(|args| wait_to_pop(args, End::Min))
     .doc(
         "O(log(N))",
         "Pops the lowest-scored member of the first non-empty sorted set, blocking while all are \
@@ -35,8 +35,8 @@ const BZPOPMAX: Entry = Entry::new("bzpopmax", -3, Group::SortedSet, "5.0.0")
     .categories(&[Category::SortedSet, Category::Blocking])
     .keys(&[KeySpec::new("RW access delete", 1, -2, 1)])
     .syntax("key... timeout:double")
-    .runs::<BZPop>(|args| pop(args, End::Max))
-    .waits(|args| wait_to_pop(args, End::Max))
+    .parses_to::<BZPop>(|args| pop(args, End::Max))
+    .blocks(|args| wait_to_pop(args, End::Max))
     .doc(
         "O(log(N))",
         "Pops the highest-scored member of the first non-empty sorted set, blocking while all are \
@@ -63,11 +63,11 @@ impl WriteCommand for BZPop {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         for key in &self.keys {
             if let Some(member) =
-                take(state, key, self.end, 1)?.and_then(|taken| taken.into_iter().next())
+                take(state, key, self.end, 1)?.and_then(|popped| popped.into_iter().next())
             {
                 let key = Reply::Bulk(name(key));
-                let answer = vec![key, bulk(&member.name), Reply::Double(member.score)];
-                return Ok(Reply::Array(answer));
+                let reply = vec![key, bulk(&member.name), Reply::Double(member.score)];
+                return Ok(Reply::Array(reply));
             }
         }
         Ok(Reply::NilArray)
@@ -95,7 +95,7 @@ const BZMPOP: Entry = Entry::new("bzmpop", -5, Group::SortedSet, "7.0.0")
         let (keys, end, count, _) = pop_many(args)?;
         Ok(ZMPop { keys, end, count }.into())
     })
-    .waits(|args| {
+    .blocks(|args| {
         let (keys, end, count, timeout_ms) = pop_many(args)?;
         let attempt = |key| ZMPop { keys: vec![key], end, count }.into();
         let attempts = keys.into_iter().map(attempt).collect();

@@ -39,8 +39,8 @@ const ZUNION: Entry = Entry::new("zunion", -3, Group::SortedSet, "6.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[COUNTED])
     .syntax("numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX] [WITHSCORES]")
-    .runs::<ZCombine>(|args| combine(args, Combination::Union, "zunion"))
-    .or::<ZRefused>()
+    .parses_to::<ZCombine>(|args| combine(args, Combination::Union, "zunion"))
+    .also::<ZRefused>()
     .doc("O(N*log(N)) in the number of all members", "Returns the union of sorted sets.");
 
 const ZINTER: Entry = Entry::new("zinter", -3, Group::SortedSet, "6.2.0")
@@ -48,7 +48,7 @@ const ZINTER: Entry = Entry::new("zinter", -3, Group::SortedSet, "6.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[COUNTED])
     .syntax("numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX] [WITHSCORES]")
-    .runs::<ZCombine>(|args| combine(args, Combination::Intersection, "zinter"))
+    .parses_to::<ZCombine>(|args| combine(args, Combination::Intersection, "zinter"))
     .doc(
         "O(N*M) for M sets, the smallest with N members",
         "Returns the intersection of sorted sets.",
@@ -59,7 +59,7 @@ const ZDIFF: Entry = Entry::new("zdiff", -3, Group::SortedSet, "6.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[COUNTED])
     .syntax("numkeys# key... [WITHSCORES]")
-    .runs::<ZCombine>(|args| combine(args, Combination::Difference, "zdiff"))
+    .parses_to::<ZCombine>(|args| combine(args, Combination::Difference, "zdiff"))
     .doc(
         "O(N*M) for M sets, the first with N members",
         "Returns the members of the first sorted set that are in none of the others.",
@@ -100,7 +100,7 @@ const ZINTERCARD: Entry = Entry::new("zintercard", -3, Group::SortedSet, "7.0.0"
     .categories(&[Category::SortedSet])
     .keys(&[COUNTED])
     .syntax("numkeys# key... [LIMIT limit#]")
-    .runs::<ZInterCard>(|args| {
+    .parses_to::<ZInterCard>(|args| {
         let (keys, options) = keys(args, 1, "zintercard")?;
         Ok(match limit(options) {
             Ok(limit) => ZInterCard { keys, limit }.into(),
@@ -147,7 +147,7 @@ const ZUNIONSTORE: Entry = Entry::new("zunionstore", -4, Group::SortedSet, "2.0.
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), COUNTED_SOURCES])
     .syntax("destination numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX]")
-    .runs::<ZCombineStore>(|args| store(args, Combination::Union, "zunionstore"))
+    .parses_to::<ZCombineStore>(|args| store(args, Combination::Union, "zunionstore"))
     .doc("O(N*log(N)) in the number of all members", "Stores the result of ZUNION in a key.");
 
 const ZINTERSTORE: Entry = Entry::new("zinterstore", -4, Group::SortedSet, "2.0.0")
@@ -155,7 +155,7 @@ const ZINTERSTORE: Entry = Entry::new("zinterstore", -4, Group::SortedSet, "2.0.
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), COUNTED_SOURCES])
     .syntax("destination numkeys# key... [WEIGHTS weight#...] [aggregate:AGGREGATE SUM|MIN|MAX]")
-    .runs::<ZCombineStore>(|args| store(args, Combination::Intersection, "zinterstore"))
+    .parses_to::<ZCombineStore>(|args| store(args, Combination::Intersection, "zinterstore"))
     .doc("O(N*M) for M sets, the smallest with N members", "Stores the result of ZINTER in a key.");
 
 const ZDIFFSTORE: Entry = Entry::new("zdiffstore", -4, Group::SortedSet, "6.2.0")
@@ -163,7 +163,7 @@ const ZDIFFSTORE: Entry = Entry::new("zdiffstore", -4, Group::SortedSet, "6.2.0"
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("OW update", 1, 0, 1), COUNTED_SOURCES])
     .syntax("destination numkeys# key...")
-    .runs::<ZCombineStore>(|args| store(args, Combination::Difference, "zdiffstore"))
+    .parses_to::<ZCombineStore>(|args| store(args, Combination::Difference, "zdiffstore"))
     .doc("O(N*M) for M sets, the first with N members", "Stores the result of ZDIFF in a key.");
 
 command! {
@@ -277,19 +277,19 @@ impl Merge {
         let mut with_scores = false;
         let has_scores = by != Combination::Difference;
         let mut rest = options;
-        while let Some((option, others)) = rest.split_first() {
-            rest = others;
+        while let Some((option, tail)) = rest.split_first() {
+            rest = tail;
             if has_scores
                 && is(option, "WEIGHTS")
-                && let Some((weights, others)) = rest.split_at_checked(keys)
+                && let Some((weights, tail)) = rest.split_at_checked(keys)
             {
                 let weight =
                     |text: &Bytes| text::parse_f64(text).ok_or_else(|| error::fixed(error::WEIGHT));
                 merge.weights = weights.iter().map(weight).collect::<Result<_, _>>()?;
-                rest = others;
+                rest = tail;
             } else if has_scores
                 && is(option, "AGGREGATE")
-                && let Some((aggregate, others)) = rest.split_first()
+                && let Some((aggregate, tail)) = rest.split_first()
             {
                 merge.aggregate = match aggregate {
                     word if is(word, "SUM") => Aggregate::Sum,
@@ -297,7 +297,7 @@ impl Merge {
                     word if is(word, "MAX") => Aggregate::Max,
                     _ => return Err(error::fixed(error::SYNTAX)),
                 };
-                rest = others;
+                rest = tail;
             } else if may_have_scores && is(option, "WITHSCORES") {
                 with_scores = true;
             } else {
@@ -321,14 +321,15 @@ impl Merge {
                 // first.
                 let is_smaller = |set: &&WeightedSet| set.operand().len < first.operand().len;
                 let (smaller, larger): (Vec<_>, Vec<_>) = others.iter().partition(is_smaller);
-                let names = smaller.into_iter().flat_map(WeightedSet::members).map(|one| one.name);
+                let names =
+                    smaller.into_iter().flat_map(WeightedSet::members).map(|member| member.name);
                 let mut excluded = BTreeSet::new();
                 excluded.extend(names.filter(|name| first.score(name).is_some()));
-                let is_only_there = |one: &Scored| {
-                    !excluded.contains(&one.name)
-                        && !larger.iter().any(|set| set.score(&one.name).is_some())
+                let is_exclusive = |member: &Scored| {
+                    !excluded.contains(&member.name)
+                        && !larger.iter().any(|set| set.score(&member.name).is_some())
                 };
-                first.members().into_iter().filter(is_only_there).collect()
+                first.members().into_iter().filter(is_exclusive).collect()
             }
         }
     }
@@ -353,11 +354,11 @@ impl Merge {
     /// Sorts members by name, and aggregates the scores of equal ones.
     fn merge_equal(&self, members: &mut Vec<Scored>) {
         // The sort is stable, so a member's scores are aggregated in source order.
-        members.sort_by(|one, two| one.name.cmp(&two.name));
-        members.dedup_by(|next, one| {
-            let is_same = next.name == one.name;
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        members.dedup_by(|next, a| {
+            let is_same = next.name == a.name;
             if is_same {
-                one.score = self.aggregate.of(one.score, next.score);
+                a.score = self.aggregate.of(a.score, next.score);
             }
             is_same
         });
@@ -365,23 +366,23 @@ impl Merge {
 
     fn intersection(&self, sources: &[WeightedSet]) -> Vec<Scored> {
         let Some((smallest, others)) = sources.split_first() else { return Vec::new() };
-        let in_all = |one: Scored| {
-            let scores = others.iter().map(|set| set.score(&one.name));
+        let in_all = |member: Scored| {
+            let scores = others.iter().map(|set| set.score(&member.name));
             let aggregate = |sum, score: Option<f64>| Some(self.aggregate.of(sum, score?));
-            let score = scores.into_iter().try_fold(one.score, aggregate)?;
-            Some(Scored { score, ..one })
+            let score = scores.into_iter().try_fold(member.score, aggregate)?;
+            Some(Scored { score, ..member })
         };
         smallest.members().into_iter().filter_map(in_all).collect()
     }
 }
 
 impl Aggregate {
-    fn of(self, one: f64, other: f64) -> f64 {
+    fn of(self, left: f64, right: f64) -> f64 {
         match self {
-            Self::Sum => number_or_zero(one + other),
-            Self::Min if other < one => other,
-            Self::Max if other > one => other,
-            Self::Min | Self::Max => one,
+            Self::Sum => number_or_zero(left + right),
+            Self::Min if right < left => right,
+            Self::Max if right > left => right,
+            Self::Min | Self::Max => left,
         }
     }
 }
@@ -443,7 +444,7 @@ fn hits(sources: &[WeightedSet]) -> impl Iterator<Item = bool> {
         let is_in_all = move |name: &[u8]| others.iter().all(|set| set.score(name).is_some());
         let hits: Box<dyn Iterator<Item = bool>> = match &first.set {
             SourceSet::Sorted(set) => {
-                Box::new(set.range(0..set.len()).map(move |one| is_in_all(&one.name)))
+                Box::new(set.range(0..set.len()).map(move |member| is_in_all(&member.name)))
             }
             SourceSet::Plain(set) => Box::new(set.iter().map(move |name| is_in_all(&name))),
         };
@@ -480,7 +481,10 @@ impl WeightedSet {
             SourceSet::Sorted(set) => {
                 let members = set.range(0..set.len());
                 members
-                    .map(|one| Scored { score: weighted(one.score), name: one.name.clone() })
+                    .map(|member| Scored {
+                        score: weighted(member.score),
+                        name: member.name.clone(),
+                    })
                     .collect()
             }
             SourceSet::Plain(set) => {

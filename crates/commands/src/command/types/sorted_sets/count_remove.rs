@@ -22,7 +22,7 @@ const ZCOUNT: Entry = Entry::new("zcount", 4, Group::SortedSet, "2.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key min% max%")
-    .runs::<ZCount>(|args| count(args, By::Score))
+    .parses_to::<ZCount>(|args| count(args, By::Score))
     .doc("O(log(N))", "Counts the members in a score range.");
 
 const ZLEXCOUNT: Entry = Entry::new("zlexcount", 4, Group::SortedSet, "2.8.9")
@@ -30,7 +30,7 @@ const ZLEXCOUNT: Entry = Entry::new("zlexcount", 4, Group::SortedSet, "2.8.9")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key min max")
-    .runs::<ZCount>(|args| count(args, By::Name))
+    .parses_to::<ZCount>(|args| count(args, By::Name))
     .doc("O(log(N))", "Counts the members in a lexicographic range.");
 
 command! {
@@ -58,7 +58,7 @@ const ZREMRANGEBYRANK: Entry = Entry::new("zremrangebyrank", 4, Group::SortedSet
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key start stop#")
-    .runs::<ZRemRange>(|args| remove(args, By::Rank))
+    .parses_to::<ZRemRange>(|args| remove(args, By::Rank))
     .doc("O(log(N)+M) for M members removed", "Removes the members in a rank range.");
 
 const ZREMRANGEBYSCORE: Entry = Entry::new("zremrangebyscore", 4, Group::SortedSet, "1.2.0")
@@ -66,7 +66,7 @@ const ZREMRANGEBYSCORE: Entry = Entry::new("zremrangebyscore", 4, Group::SortedS
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key min% max%")
-    .runs::<ZRemRange>(|args| remove(args, By::Score))
+    .parses_to::<ZRemRange>(|args| remove(args, By::Score))
     .doc("O(log(N)+M) for M members removed", "Removes the members in a score range.");
 
 const ZREMRANGEBYLEX: Entry = Entry::new("zremrangebylex", 4, Group::SortedSet, "2.8.9")
@@ -74,7 +74,7 @@ const ZREMRANGEBYLEX: Entry = Entry::new("zremrangebylex", 4, Group::SortedSet, 
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key min max")
-    .runs::<ZRemRange>(|args| remove(args, By::Name))
+    .parses_to::<ZRemRange>(|args| remove(args, By::Name))
     .doc("O(log(N)+M) for M members removed", "Removes the members in a lexicographic range.");
 
 command! {
@@ -92,8 +92,8 @@ impl WriteCommand for ZRemRange {
             return Ok(Reply::Integer(0));
         };
         let ranks = self.range.of(&set, false);
-        let gone = ranks.len();
-        if gone > 0 {
+        let removed = ranks.len();
+        if removed > 0 {
             set.remove_range(ranks);
             let event = match self.range {
                 Range::Ranks { .. } => "zremrangebyrank",
@@ -103,7 +103,7 @@ impl WriteCommand for ZRemRange {
             state.tell(EventClass::SortedSet, event, &self.key);
             keep(state, &self.key, &set, expires);
         }
-        Ok(length(gone))
+        Ok(length(removed))
     }
 
     fn only_frees(&self, _: LogTime) -> bool {

@@ -26,7 +26,7 @@ const ZCARD: Entry = Entry::new("zcard", 2, Group::SortedSet, "1.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key")
-    .runs::<ZCard>(|args| Ok(ZCard { key: args.at(1) }.into()))
+    .parses_to::<ZCard>(|args| Ok(ZCard { key: args.at(1) }.into()))
     .doc("O(1)", "Returns a sorted set's cardinality.");
 
 command! {
@@ -49,7 +49,7 @@ const ZSCORE: Entry = Entry::new("zscore", 3, Group::SortedSet, "1.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key member")
-    .runs::<ZScore>(|args| Ok(ZScore { key: args.at(1), member: args.at(2) }.into()))
+    .parses_to::<ZScore>(|args| Ok(ZScore { key: args.at(1), member: args.at(2) }.into()))
     .doc("O(1)", "Returns a member's score.");
 
 command! {
@@ -73,7 +73,7 @@ const ZMSCORE: Entry = Entry::new("zmscore", -3, Group::SortedSet, "6.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key member...")
-    .runs::<ZMScore>(|args| Ok(ZMScore { key: args.at(1), members: args.from(2) }.into()))
+    .parses_to::<ZMScore>(|args| Ok(ZMScore { key: args.at(1), members: args.from(2) }.into()))
     .doc("O(N) in the number of members asked for", "Returns the scores of several members.");
 
 command! {
@@ -94,7 +94,7 @@ const ZRANK: Entry = Entry::new("zrank", 3, Group::SortedSet, "2.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key member")
-    .runs::<ZRank>(|args| rank(args, false))
+    .parses_to::<ZRank>(|args| rank(args, false))
     .doc("O(log(N))", "Returns a member's rank, from the lowest score.");
 
 const ZREVRANK: Entry = Entry::new("zrevrank", 3, Group::SortedSet, "2.0.0")
@@ -102,7 +102,7 @@ const ZREVRANK: Entry = Entry::new("zrevrank", 3, Group::SortedSet, "2.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key member")
-    .runs::<ZRank>(|args| rank(args, true))
+    .parses_to::<ZRank>(|args| rank(args, true))
     .doc("O(log(N))", "Returns a member's rank, from the highest score.");
 
 command! {
@@ -136,7 +136,7 @@ const ZREM: Entry = Entry::new("zrem", -3, Group::SortedSet, "1.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key member...")
-    .runs::<ZRem>(|args| Ok(ZRem { key: args.at(1), members: args.from(2) }.into()))
+    .parses_to::<ZRem>(|args| Ok(ZRem { key: args.at(1), members: args.from(2) }.into()))
     .doc("O(M*log(N)) for M members", "Removes members from a sorted set.");
 
 command! {
@@ -149,12 +149,12 @@ impl WriteCommand for ZRem {
         let Some((mut set, expires)) = collection::<SortedSet>(state, &self.key)? else {
             return Ok(Reply::Integer(0));
         };
-        let gone = self.members.iter().filter(|member| set.remove(member)).count();
-        if gone > 0 {
+        let removed = self.members.iter().filter(|member| set.remove(member)).count();
+        if removed > 0 {
             state.tell(EventClass::SortedSet, "zrem", &self.key);
             keep(state, &self.key, &set, expires);
         }
-        Ok(length(gone))
+        Ok(length(removed))
     }
 
     fn only_frees(&self, _: LogTime) -> bool {
@@ -168,7 +168,7 @@ const ZRANDMEMBER: Entry = Entry::new("zrandmember", -2, Group::SortedSet, "6.2.
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key [options:count [WITHSCORES]]")
-    .runs::<ZRandMember>(|args| {
+    .parses_to::<ZRandMember>(|args| {
         let (draw, with_scores) = draw_options(args, "WITHSCORES")?;
         Ok(ZRandMember { key: args.at(1), draw, with_scores }.into())
     })
@@ -187,11 +187,11 @@ command! {
 impl ReadCommand for ZRandMember {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
         let set = look_up::<SortedSet>(state, &self.key)?.unwrap_or_default();
-        let places = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
-        let mut drawn = places.into_iter().filter_map(|at| set.at(at));
+        let indexes = charged_draw(state.meter(), &self.key, &self.draw, set.len())?;
+        let mut sample = indexes.into_iter().filter_map(|at| set.at(at));
         Ok(match self.draw.count {
-            None => drawn.next().map_or(Reply::Nil, |member| bulk(&member.name)),
-            Some(_) => answer(state.meter(), drawn, self.with_scores)?,
+            None => sample.next().map_or(Reply::Nil, |member| bulk(&member.name)),
+            Some(_) => answer(state.meter(), sample, self.with_scores)?,
         })
     }
 
@@ -206,7 +206,7 @@ const ZSCAN: Entry = Entry::new("zscan", -3, Group::SortedSet, "2.8.0")
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key cursor [MATCH pattern] [COUNT count]")
-    .runs::<ZScan>(|args| {
+    .parses_to::<ZScan>(|args| {
         let key = args.at(1);
         walk(args, Kind::SortedSet, |walk| ZScan { key: key.clone(), walk }.into())
     })
@@ -231,8 +231,8 @@ impl ReadCommand for ZScan {
             }
         };
         let step = |cursor, count| set.walk(cursor, count);
-        scan_reply(state.meter(), (&self.key, &self.walk), step, |score, found| {
-            found.push(Reply::Bulk(text(*score)))
+        scan_reply(state.meter(), (&self.key, &self.walk), step, |score, replies| {
+            replies.push(Reply::Bulk(text(*score)))
         })
     }
 }

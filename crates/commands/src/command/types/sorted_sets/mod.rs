@@ -24,7 +24,7 @@ fn answer<'a>(
     let name = |member: &Scored| bulk(&member.name);
     if with_scores {
         meter
-            .collect_pairs(members.map(|one| (name(one), Reply::Double(one.score))))
+            .collect_pairs(members.map(|member| (name(member), Reply::Double(member.score))))
             .map(Reply::Pairs)
     } else {
         meter.collect(members.map(name)).map(Reply::Array)

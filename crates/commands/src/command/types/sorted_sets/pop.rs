@@ -24,7 +24,7 @@ const ZPOPMIN: Entry = Entry::new("zpopmin", -2, Group::SortedSet, "5.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .syntax("key [count]")
-    .runs::<ZPop>(|args| pop(args, End::Min))
+    .parses_to::<ZPop>(|args| pop(args, End::Min))
     .doc("O(M*log(N)) for M members", "Pops the members with the lowest scores.");
 
 const ZPOPMAX: Entry = Entry::new("zpopmax", -2, Group::SortedSet, "5.0.0")
@@ -32,7 +32,7 @@ const ZPOPMAX: Entry = Entry::new("zpopmax", -2, Group::SortedSet, "5.0.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RW access delete", 1, 0, 1)])
     .syntax("key [count]")
-    .runs::<ZPop>(|args| pop(args, End::Max))
+    .parses_to::<ZPop>(|args| pop(args, End::Max))
     .doc("O(M*log(N)) for M members", "Pops the members with the highest scores.");
 
 command! {
@@ -123,7 +123,7 @@ const ZMPOP: Entry = Entry::new("zmpop", -4, Group::SortedSet, "7.0.0")
         find: Find::Count { at: 0, first: 1, step: 1 },
     }])
     .syntax("numkeys# key... (where:MIN|MAX) [COUNT count]")
-    .runs::<ZMPop>(pop_first)
+    .parses_to::<ZMPop>(pop_first)
     .doc(
         "O(K+M*log(N)) for K keys and M members",
         "Pops members from the first non-empty sorted set.",
@@ -172,8 +172,8 @@ impl WriteCommand for ZMPop {
 
 /// Returns the total number of members in these sorted sets.
 pub(super) fn members(state: &dyn Access, keys: &[Bytes]) -> Result<u64, Reply> {
-    keys.iter().try_fold(0, |sum: u64, key| {
-        let found = collection::<SortedSet>(state, key)?;
-        Ok(sum.saturating_add(found.map_or(0, |(set, _)| set.len() as u64)))
+    keys.iter().try_fold(0, |total: u64, key| {
+        let entry = collection::<SortedSet>(state, key)?;
+        Ok(total.saturating_add(entry.map_or(0, |(set, _)| set.len() as u64)))
     })
 }

@@ -108,22 +108,22 @@ impl Range {
             }
             Self::Scores { min, max } => set.span(
                 is_reversed,
-                |one| one.score < min.score || min.is_excluded && one.score == min.score,
-                |one| one.score > max.score || max.is_excluded && one.score == max.score,
+                |member| member.score < min.score || min.is_excluded && member.score == min.score,
+                |member| member.score > max.score || max.is_excluded && member.score == max.score,
             ),
             Self::Names { min, max } => set.span(
                 is_reversed,
-                |one| match min {
+                |member| match min {
                     NameLimit::First => false,
                     NameLimit::Last => true,
-                    NameLimit::Included(min) => *one.name < **min,
-                    NameLimit::Excluded(min) => *one.name <= **min,
+                    NameLimit::Included(min) => *member.name < **min,
+                    NameLimit::Excluded(min) => *member.name <= **min,
                 },
-                |one| match max {
+                |member| match max {
                     NameLimit::First => true,
                     NameLimit::Last => false,
-                    NameLimit::Included(max) => *one.name > **max,
-                    NameLimit::Excluded(max) => *one.name >= **max,
+                    NameLimit::Included(max) => *member.name > **max,
+                    NameLimit::Excluded(max) => *member.name >= **max,
                 },
             ),
         }
@@ -133,9 +133,9 @@ impl Range {
 /// Resolves the inclusive range `start..=stop` in a set of `len` members. Negative ranks count from
 /// the end.
 fn ranks(start: i64, stop: i64, len: usize) -> ops::Range<usize> {
-    let place = |at: i64| if at < 0 { at.saturating_add(len as i64) } else { at };
-    let start = place(start).max(0) as usize;
-    let end = (place(stop).saturating_add(1).max(0) as usize).min(len);
+    let resolve = |at: i64| if at < 0 { at.saturating_add(len as i64) } else { at };
+    let start = resolve(start).max(0) as usize;
+    let end = (resolve(stop).saturating_add(1).max(0) as usize).min(len);
     if start < end { start..end } else { 0..0 }
 }
 

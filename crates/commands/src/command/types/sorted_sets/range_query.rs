@@ -36,7 +36,7 @@ const ZRANGE: Entry = Entry::new("zrange", -4, Group::SortedSet, "1.2.0")
     .syntax(
         "key start stop [sortby:BYSCORE|BYLEX] [REV] [offset_count:LIMIT offset count] [WITHSCORES]",
     )
-    .runs::<ZRange>(|args| range(args, None, None))
+    .parses_to::<ZRange>(|args| range(args, None, None))
     .doc(
         "O(log(N)+M) for M members answered",
         "Returns the members in a rank, score or lexicographic range.",
@@ -47,7 +47,7 @@ const ZREVRANGE: Entry = Entry::new("zrevrange", -4, Group::SortedSet, "1.2.0")
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key start stop [WITHSCORES]")
-    .runs::<ZRange>(|args| range(args, Some(By::Rank), Some(true)))
+    .parses_to::<ZRange>(|args| range(args, Some(By::Rank), Some(true)))
     .doc(
         "O(log(N)+M) for M members answered",
         "Returns the members in a rank range, in descending order.",
@@ -58,7 +58,7 @@ const ZRANGEBYSCORE: Entry = Entry::new("zrangebyscore", -4, Group::SortedSet, "
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key min max [WITHSCORES] [offset_count:LIMIT offset count]")
-    .runs::<ZRange>(|args| range(args, Some(By::Score), Some(false)))
+    .parses_to::<ZRange>(|args| range(args, Some(By::Score), Some(false)))
     .doc("O(log(N)+M) for M members answered", "Returns the members in a score range.");
 
 const ZREVRANGEBYSCORE: Entry = Entry::new("zrevrangebyscore", -4, Group::SortedSet, "2.2.0")
@@ -66,7 +66,7 @@ const ZREVRANGEBYSCORE: Entry = Entry::new("zrevrangebyscore", -4, Group::Sorted
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key max min [WITHSCORES] [offset_count:LIMIT offset count]")
-    .runs::<ZRange>(|args| range(args, Some(By::Score), Some(true)))
+    .parses_to::<ZRange>(|args| range(args, Some(By::Score), Some(true)))
     .doc(
         "O(log(N)+M) for M members answered",
         "Returns the members in a score range, in descending order.",
@@ -77,7 +77,7 @@ const ZRANGEBYLEX: Entry = Entry::new("zrangebylex", -4, Group::SortedSet, "2.8.
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key min max [offset_count:LIMIT offset count]")
-    .runs::<ZRange>(|args| range(args, Some(By::Name), Some(false)))
+    .parses_to::<ZRange>(|args| range(args, Some(By::Name), Some(false)))
     .doc("O(log(N)+M) for M members answered", "Returns the members in a lexicographic range.");
 
 const ZREVRANGEBYLEX: Entry = Entry::new("zrevrangebylex", -4, Group::SortedSet, "2.8.9")
@@ -85,7 +85,7 @@ const ZREVRANGEBYLEX: Entry = Entry::new("zrevrangebylex", -4, Group::SortedSet,
     .categories(&[Category::SortedSet])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key max min [offset_count:LIMIT offset count]")
-    .runs::<ZRange>(|args| range(args, Some(By::Name), Some(true)))
+    .parses_to::<ZRange>(|args| range(args, Some(By::Name), Some(true)))
     .doc(
         "O(log(N)+M) for M members answered",
         "Returns the members in a lexicographic range, in descending order.",
@@ -134,7 +134,7 @@ const ZRANGESTORE: Entry = Entry::new("zrangestore", -5, Group::SortedSet, "6.2.
     .syntax(
         "destination source min max [sortby:BYSCORE|BYLEX] [REV] [offset_count:LIMIT offset count]",
     )
-    .runs::<ZRangeStore>(|args| {
+    .parses_to::<ZRangeStore>(|args| {
         let (selection, _) = Selection::parse(&args[3..], None, None, false)?;
         Ok(ZRangeStore { to: args.at(1), from: args.at(2), selection }.into())
     })
@@ -189,14 +189,14 @@ impl Selection {
     ) -> Result<(Self, bool), Reply> {
         let (mut offset, mut count, mut with_scores) = (0, -1, false);
         let mut rest = &args[2..];
-        while let Some((option, others)) = rest.split_first() {
-            rest = others;
+        while let Some((option, tail)) = rest.split_first() {
+            rest = tail;
             if may_have_scores && is(option, "WITHSCORES") {
                 with_scores = true;
             } else if is(option, "LIMIT")
-                && let [first, second, others @ ..] = rest
+                && let [first, second, tail @ ..] = rest
             {
-                (offset, count, rest) = (integer(first)?, integer(second)?, others);
+                (offset, count, rest) = (integer(first)?, integer(second)?, tail);
             } else if is_reversed.is_none() && is(option, "REV") {
                 is_reversed = Some(true);
             } else if by.is_none() && is(option, "BYLEX") {
@@ -223,8 +223,8 @@ impl Selection {
         };
         let range = Range::parse(by, min, max)?;
         // A negative offset skips all members, and a negative count takes all.
-        let all = |number: i64| u64::try_from(number).unwrap_or(u64::MAX);
-        Ok((Self { range, is_reversed, offset: all(offset), count: all(count) }, with_scores))
+        let or_max = |number: i64| u64::try_from(number).unwrap_or(u64::MAX);
+        Ok((Self { range, is_reversed, offset: or_max(offset), count: or_max(count) }, with_scores))
     }
 
     /// Returns whether the query selects few members, regardless of the set's contents.

@@ -25,7 +25,7 @@ pub(super) const XADD: Entry = Entry::new("xadd", -5, Group::Stream, "5.0.0")
          [trim:(strategy:MAXLEN|MINID) [operator:=|~] threshold [LIMIT count]] \
          (id_or_auto:*|id) (field_value:field value)...",
     )
-    .runs::<XAdd>(add)
+    .parses_to::<XAdd>(add)
     .doc("O(1), and O(N) in the number of entries removed", "Appends an entry to a stream.");
 
 command! {
@@ -134,7 +134,7 @@ impl TrimOptions {
     }
 
     fn trim(&self) -> Result<Option<Trim>, Reply> {
-        let wrong = match (self.keep, self.limit) {
+        let message = match (self.keep, self.limit) {
             (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
             (None, _) if !self.is_add => "XTRIM must be called with a trimming strategy",
             (_, Some(_)) if !self.is_rough => "LIMIT cannot be used without the special ~ option",
@@ -143,7 +143,7 @@ impl TrimOptions {
                 return Ok(self.keep.map(|keep| Trim { keep, limit }));
             }
         };
-        Err(error::made(&[b"ERR syntax error, ", wrong.as_bytes()]))
+        Err(error::made(&[b"ERR syntax error, ", message.as_bytes()]))
     }
 }
 
@@ -172,11 +172,11 @@ fn add(args: &Args<'_>) -> Result<Parsed, Reply> {
 
 impl WriteCommand for XAdd {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
-        let found = collection::<Stream>(state, &self.key)?;
-        if found.is_none() && self.needs_stream {
+        let existing = collection::<Stream>(state, &self.key)?;
+        if existing.is_none() && self.needs_stream {
             return Ok(Reply::Nil);
         }
-        let (mut stream, expires) = found.unwrap_or_default();
+        let (mut stream, expires) = existing.unwrap_or_default();
         let Some(next) = stream.last.next() else {
             return Err(error::fixed(
                 "ERR The stream has exhausted the last possible ID, unable to add more items",
@@ -189,8 +189,8 @@ impl WriteCommand for XAdd {
             // Ids must increase even if log time has not advanced, or the last id was explicit.
             NewId::Auto => next.max(Id::new(state.now().millis(), 0)),
         };
-        let is_other = matches!(self.id, NewId::Within { ms } if ms != id.ms());
-        if id < next || is_other {
+        let overflowed = matches!(self.id, NewId::Within { ms } if ms != id.ms());
+        if id < next || overflowed {
             return Err(error::fixed(
                 "ERR The ID specified in XADD is equal or smaller than the target stream top item",
             ));
@@ -212,7 +212,7 @@ pub(super) const XTRIM: Entry = Entry::new("xtrim", -4, Group::Stream, "5.0.0")
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key (trim:(strategy:MAXLEN|MINID) [operator:=|~] threshold [LIMIT count])")
-    .runs::<XTrim>(trim)
+    .parses_to::<XTrim>(trim)
     .doc("O(N) in the number of entries removed", "Trims the oldest entries from a stream.");
 
 command! {
@@ -254,7 +254,7 @@ pub(super) const XDEL: Entry = Entry::new("xdel", -3, Group::Stream, "5.0.0")
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .syntax("key id...")
-    .runs::<XDel>(|args| {
+    .parses_to::<XDel>(|args| {
         let key = args.at(1);
         Ok(match args[2..].iter().map(|argument| id(argument, 0)).collect() {
             Ok(ids) => XDel { key, ids }.into(),
@@ -294,7 +294,7 @@ pub(super) const XSETID: Entry = Entry::new("xsetid", -3, Group::Stream, "5.0.0"
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key last-id [ENTRIESADDED entries_added] [MAXDELETEDID max_deleted_entry_id]")
-    .runs::<XSetId>(set_id)
+    .parses_to::<XSetId>(set_id)
     .doc("O(1)", "Sets a stream's last id, entries-added count and highest deleted id.");
 
 command! {
@@ -338,7 +338,7 @@ impl WriteCommand for XSetId {
         let Some((mut stream, expires)) = collection::<Stream>(state, &self.key)? else {
             return Err(error::fixed(error::NO_SUCH_KEY));
         };
-        let wrong = if stream.top() > Some(self.last) {
+        let message = if stream.top() > Some(self.last) {
             "The ID specified in XSETID is smaller than the target stream top item"
         } else if self.added.is_some_and(|added| added < stream.len() as u64) {
             "The entries_added specified in XSETID is smaller than the target stream length"
@@ -350,6 +350,6 @@ impl WriteCommand for XSetId {
             state.tell(EventClass::Stream, "xsetid", &self.key);
             return Ok(Reply::Ok);
         };
-        Err(error::made(&[b"ERR ", wrong.as_bytes()]))
+        Err(error::made(&[b"ERR ", message.as_bytes()]))
     }
 }

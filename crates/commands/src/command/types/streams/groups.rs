@@ -22,35 +22,35 @@ pub(super) const XGROUP: Entry = Entry::new("xgroup", -2, Group::Stream, "5.0.0"
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW insert", 2, 0, 1)])
             .syntax("key groupname (id:id|$) [MKSTREAM] [ENTRIESREAD entries_read]")
-            .runs::<XGroup>(create)
+            .parses_to::<XGroup>(create)
             .doc("O(1)", "Creates a consumer group that starts after an id."),
         Entry::new("xgroup|setid", -5, Group::Stream, "5.0.0")
             .flags(&[Flag::Write])
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW update", 2, 0, 1)])
             .syntax("key groupname (id:id|$) [ENTRIESREAD entries_read]")
-            .runs::<XGroup>(set_id)
+            .parses_to::<XGroup>(set_id)
             .doc("O(1)", "Sets a consumer group's last-delivered id."),
         Entry::new("xgroup|destroy", 4, Group::Stream, "5.0.0")
             .flags(&[Flag::Write])
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW delete", 2, 0, 1)])
             .syntax("key groupname")
-            .runs::<XGroup>(|args| change(args, GroupChange::Destroy))
+            .parses_to::<XGroup>(|args| change(args, GroupChange::Destroy))
             .doc("O(N) in the number of pending entries", "Deletes a consumer group."),
         Entry::new("xgroup|createconsumer", 5, Group::Stream, "6.2.0")
             .flags(&[Flag::Write, Flag::Denyoom])
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW insert", 2, 0, 1)])
             .syntax("key groupname consumername")
-            .runs::<XGroup>(|args| change(args, GroupChange::Join { consumer: args.at(4) }))
+            .parses_to::<XGroup>(|args| change(args, GroupChange::Join { consumer: args.at(4) }))
             .doc("O(1)", "Adds a consumer to a consumer group."),
         Entry::new("xgroup|delconsumer", 5, Group::Stream, "5.0.0")
             .flags(&[Flag::Write])
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RW delete", 2, 0, 1)])
             .syntax("key groupname consumername")
-            .runs::<XGroup>(|args| change(args, GroupChange::Leave { consumer: args.at(4) }))
+            .parses_to::<XGroup>(|args| change(args, GroupChange::Leave { consumer: args.at(4) }))
             .doc(
                 "O(N) in the number of its pending entries",
                 "Deletes a consumer and its pending entries, and returns their number.",
@@ -168,8 +168,8 @@ pub(super) fn no_key_or_group(key: &Bytes, group: &[u8], command: &str) -> Reply
 impl WriteCommand for XGroup {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         let found = collection::<Stream>(state, &self.key)?;
-        let may_make = matches!(self.change, GroupChange::Create { makes_stream: true, .. });
-        if found.is_none() && !may_make {
+        let may_create = matches!(self.change, GroupChange::Create { makes_stream: true, .. });
+        if found.is_none() && !may_create {
             return Err(error::fixed(
                 "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may \
                  want to use the MKSTREAM option to create an empty stream automatically.",
@@ -195,8 +195,8 @@ impl WriteCommand for XGroup {
                 (Reply::Ok, Some("xgroup-setid"))
             }
             GroupChange::Destroy => {
-                let was_there = stream.remove_group(&self.group);
-                (Reply::Integer(i64::from(was_there)), was_there.then_some("xgroup-destroy"))
+                let existed = stream.remove_group(&self.group);
+                (Reply::Integer(i64::from(existed)), existed.then_some("xgroup-destroy"))
             }
             GroupChange::Join { consumer } => {
                 let mut group = existing()?;
@@ -206,10 +206,10 @@ impl WriteCommand for XGroup {
             }
             GroupChange::Leave { consumer } => {
                 let mut group = existing()?;
-                let was_there = group.consumer(consumer).is_some();
+                let existed = group.consumer(consumer).is_some();
                 let pending = group.remove_consumer(consumer);
                 stream.set_group(group);
-                (length(pending), was_there.then_some("xgroup-delconsumer"))
+                (length(pending), existed.then_some("xgroup-delconsumer"))
             }
         };
         keep(state, &self.key, &stream, expires);
@@ -228,8 +228,10 @@ pub(super) fn put_group(
     group: Consumers,
     consumer: &[u8],
 ) {
-    let has_it = |group: &Consumers| group.consumer(consumer).is_some();
-    if has_it(&group) && !stream.group(&group.name).is_some_and(|before| has_it(&before)) {
+    let has_consumer = |group: &Consumers| group.consumer(consumer).is_some();
+    if has_consumer(&group)
+        && !stream.group(&group.name).is_some_and(|before| has_consumer(&before))
+    {
         state.tell(EventClass::Stream, NEW_CONSUMER, key);
     }
     stream.set_group(group);
@@ -240,7 +242,7 @@ pub(super) const XACK: Entry = Entry::new("xack", -4, Group::Stream, "5.0.0")
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RW update", 1, 0, 1)])
     .syntax("key group id...")
-    .runs::<XAck>(|args| {
+    .parses_to::<XAck>(|args| {
         let (key, group) = (args.at(1), args.at(2));
         let ids = args[3..].iter().map(|argument| id(argument, 0)).collect();
         Ok(match ids {
@@ -248,7 +250,7 @@ pub(super) const XACK: Entry = Entry::new("xack", -4, Group::Stream, "5.0.0")
             Err(live) => IfGroup { key, group, live, absent: Reply::Integer(0) }.into(),
         })
     })
-    .or::<IfGroup>()
+    .also::<IfGroup>()
     .doc("O(1) for each id", "Acknowledges entries, removing them from the pending entries list.");
 
 command! {
@@ -262,12 +264,12 @@ impl WriteCommand for XAck {
             return Ok(Reply::Integer(0));
         };
         let Some(mut group) = stream.group(&self.group) else { return Ok(Reply::Integer(0)) };
-        let done = self.ids.iter().filter(|id| group.remove(**id)).count();
-        if done > 0 {
+        let acknowledged = self.ids.iter().filter(|id| group.remove(**id)).count();
+        if acknowledged > 0 {
             stream.set_group(group);
             keep(state, &self.key, &stream, expires);
         }
-        Ok(length(done))
+        Ok(length(acknowledged))
     }
 
     fn only_frees(&self, _: kontiki_types::LogTime) -> bool {

@@ -50,8 +50,8 @@ fn number(text: &[u8]) -> Result<u64, Reply> {
 /// Parses the start of a range, and returns the first id that it includes.
 pub(super) fn first(argument: &Bytes) -> Result<Id, Reply> {
     match excluded(argument) {
-        Some(other) => {
-            let next = id(&other, 0)?.next();
+        Some(bound) => {
+            let next = id(&bound, 0)?.next();
             next.ok_or_else(|| error::fixed("ERR invalid start ID for the interval"))
         }
         None => end(argument, 0),
@@ -61,8 +61,8 @@ pub(super) fn first(argument: &Bytes) -> Result<Id, Reply> {
 /// Parses the end of a range, and returns the last id that it includes.
 pub(super) fn last(argument: &Bytes) -> Result<Id, Reply> {
     match excluded(argument) {
-        Some(other) => {
-            let previous = id(&other, u64::MAX)?.previous();
+        Some(bound) => {
+            let previous = id(&bound, u64::MAX)?.previous();
             previous.ok_or_else(|| error::fixed("ERR invalid end ID for the interval"))
         }
         None => end(argument, u64::MAX),

@@ -23,14 +23,14 @@ pub(super) const XINFO: Entry = Entry::new("xinfo", -2, Group::Stream, "5.0.0")
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RO access", 2, 0, 1)])
             .syntax("key [full:FULL [COUNT count]]")
-            .runs::<XInfo>(stream)
+            .parses_to::<XInfo>(stream)
             .doc("O(1), with FULL O(N) in what it answers", "Returns details of a stream."),
         Entry::new("xinfo|groups", 3, Group::Stream, "5.0.0")
             .flags(&[Flag::Readonly])
             .categories(&[Category::Stream])
             .keys(&[KeySpec::new("RO access", 2, 0, 1)])
             .syntax("key")
-            .runs::<XInfo>(|args| Ok(XInfo { key: args.at(2), about: About::Groups }.into()))
+            .parses_to::<XInfo>(|args| Ok(XInfo { key: args.at(2), about: About::Groups }.into()))
             .doc("O(N) in the number of groups", "Lists a stream's consumer groups."),
         Entry::new("xinfo|consumers", 4, Group::Stream, "5.0.0")
             .flags(&[Flag::Readonly])
@@ -38,7 +38,7 @@ pub(super) const XINFO: Entry = Entry::new("xinfo", -2, Group::Stream, "5.0.0")
             .keys(&[KeySpec::new("RO access", 2, 0, 1)])
             .tips(&["nondeterministic_output"])
             .syntax("key groupname")
-            .runs::<XInfo>(|args| {
+            .parses_to::<XInfo>(|args| {
                 let about = About::Consumers { group: args.at(3) };
                 Ok(XInfo { key: args.at(2), about }.into())
             })
@@ -113,19 +113,19 @@ impl ReadCommand for XInfo {
             About::Stream => Ok(map(brief(&stream))),
             About::All { count } => Ok(map(full(state.meter(), &stream, limit(*count))?)),
             About::Groups => {
-                Ok(Reply::Array(stream.groups().iter().map(|one| group(&stream, one)).collect()))
+                Ok(Reply::Array(stream.groups().iter().map(|item| group(&stream, item)).collect()))
             }
             About::Consumers { group } => {
-                let found = stream.group(group).ok_or_else(|| no_group(&self.key, group))?;
+                let consumers = stream.group(group).ok_or_else(|| no_group(&self.key, group))?;
                 let now = state.now().millis();
-                let consumer = |one: &Consumer| {
+                let consumer = |item: &Consumer| {
                     map(vec![
-                        ("name", Reply::Bulk(one.name.clone())),
-                        ("pending", length(one.pending.len())),
-                        ("idle", Reply::Integer(now.saturating_sub(one.seen).cast_signed())),
+                        ("name", Reply::Bulk(item.name.clone())),
+                        ("pending", length(item.pending.len())),
+                        ("idle", Reply::Integer(now.saturating_sub(item.seen).cast_signed())),
                     ])
                 };
-                Ok(Reply::Array(found.consumers().iter().map(consumer).collect()))
+                Ok(Reply::Array(consumers.consumers().iter().map(consumer).collect()))
             }
         }
     }
@@ -137,11 +137,11 @@ impl ReadCommand for XInfo {
 
 type InfoFields = Vec<(&'static str, Reply)>;
 
-fn map(facts: InfoFields) -> Reply {
-    let pair = |(name, fact): (&'static str, Reply)| {
-        (Reply::Bulk(Bytes::from_static(name.as_bytes())), fact)
+fn map(fields: InfoFields) -> Reply {
+    let pair = |(name, value): (&'static str, Reply)| {
+        (Reply::Bulk(Bytes::from_static(name.as_bytes())), value)
     };
-    Reply::Map(facts.into_iter().map(pair).collect())
+    Reply::Map(fields.into_iter().map(pair).collect())
 }
 
 /// Returns the fields common to both forms of XINFO STREAM.
@@ -161,13 +161,13 @@ fn common(stream: &Stream) -> InfoFields {
 fn brief(stream: &Stream) -> InfoFields {
     let entries = || stream.range(Id::ZERO, Id::MAX);
     let (first, last) = (entries().next(), entries().next_back());
-    let mut facts = common(stream);
-    facts.extend([
+    let mut fields = common(stream);
+    fields.extend([
         ("groups", length(stream.groups().len())),
         ("first-entry", first.map_or(Reply::Nil, entry)),
         ("last-entry", last.map_or(Reply::Nil, entry)),
     ]);
-    facts
+    fields
 }
 
 fn group(stream: &Stream, group: &Consumers) -> Reply {
@@ -186,21 +186,21 @@ fn full(meter: Meter<'_>, stream: &Stream, count: usize) -> Result<InfoFields, R
     let entries = meter.collect(stream.range(Id::ZERO, Id::MAX).take(count).map(entry))?;
     let groups =
         meter.collect(stream.groups().iter().map(|group| full_group(stream, group, count)))?;
-    let mut facts = common(stream);
-    facts.extend([("entries", Reply::Array(entries)), ("groups", Reply::Array(groups))]);
-    Ok(facts)
+    let mut fields = common(stream);
+    fields.extend([("entries", Reply::Array(entries)), ("groups", Reply::Array(groups))]);
+    Ok(fields)
 }
 
 fn full_group(stream: &Stream, group: &Consumers, count: usize) -> Reply {
     let number = |number: Option<i64>| number.map_or(Reply::Nil, Reply::Integer);
-    let pending = group.pending().iter().take(count).map(|one| pending(one, true)).collect();
-    let consumer = |one: &Consumer| {
-        let own = one.pending.iter().take(count).filter_map(|id| group.get(*id));
+    let pending = group.pending().iter().take(count).map(|item| pending(item, true)).collect();
+    let consumer = |item: &Consumer| {
+        let owned = item.pending.iter().take(count).filter_map(|id| group.get(*id));
         map(vec![
-            ("name", Reply::Bulk(one.name.clone())),
-            ("seen-time", Reply::Integer(one.seen.cast_signed())),
-            ("pel-count", length(one.pending.len())),
-            ("pending", Reply::Array(own.map(|one| self::pending(one, false)).collect())),
+            ("name", Reply::Bulk(item.name.clone())),
+            ("seen-time", Reply::Integer(item.seen.cast_signed())),
+            ("pel-count", length(item.pending.len())),
+            ("pending", Reply::Array(owned.map(|item| self::pending(item, false)).collect())),
         ])
     };
     map(vec![
@@ -217,6 +217,9 @@ fn full_group(stream: &Stream, group: &Consumers, count: usize) -> Reply {
 fn pending(pending: &Pending, with_consumer: bool) -> Reply {
     let mut parts = vec![Reply::Bulk(pending.id.text())];
     parts.extend(with_consumer.then(|| Reply::Bulk(pending.consumer.clone())));
-    parts.extend([Reply::Integer(pending.given.cast_signed()), Reply::Integer(pending.times)]);
+    parts.extend([
+        Reply::Integer(pending.given.cast_signed()),
+        Reply::Integer(pending.delivery_count),
+    ]);
     Reply::Array(parts)
 }

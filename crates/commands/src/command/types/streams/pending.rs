@@ -25,7 +25,7 @@ pub(super) const XPENDING: Entry = Entry::new("xpending", -3, Group::Stream, "5.
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key group [filters:[IDLE min-idle-time] start end count [consumer]]")
-    .runs::<XPending>(pending)
+    .parses_to::<XPending>(pending)
     .doc(
         "O(N) in the number of entries answered, or looked at with IDLE",
         "Returns a consumer group's pending entries, or a summary per consumer.",
@@ -100,8 +100,8 @@ fn summary(group: &Consumers) -> Reply {
         pending.map_or(Reply::Nil, |pending| Reply::Bulk(pending.id.text()))
     };
     let (start, end) = (group.pending().get(0), group.pending().iter().next_back());
-    let busy = group.consumers().iter().filter(|consumer| !consumer.pending.is_empty());
-    let consumers = busy.map(|consumer| {
+    let owners = group.consumers().iter().filter(|consumer| !consumer.pending.is_empty());
+    let consumers = owners.map(|consumer| {
         let count = text::format_i64(consumer.pending.len() as i64);
         Reply::Array(vec![Reply::Bulk(consumer.name.clone()), Reply::Bulk(count)])
     });
@@ -114,7 +114,7 @@ fn summary(group: &Consumers) -> Reply {
 
 impl Filter {
     fn answer(&self, meter: Meter<'_>, group: &Consumers, now: u64) -> Result<Reply, Reply> {
-        let wanted: Vec<&Pending> = match &self.consumer {
+        let selected: Vec<&Pending> = match &self.consumer {
             None => {
                 let (start, end) = (group.place(self.first), group.pending().len());
                 self.choose(group.pending().range(start..end), now)
@@ -133,15 +133,20 @@ impl Filter {
                 Reply::Bulk(pending.id.text()),
                 Reply::Bulk(pending.consumer.clone()),
                 Reply::Integer(now.saturating_sub(pending.given).cast_signed()),
-                Reply::Integer(pending.times),
+                Reply::Integer(pending.delivery_count),
             ])
         };
-        meter.collect(wanted.into_iter().map(entry)).map(Reply::Array)
+        meter.collect(selected.into_iter().map(entry)).map(Reply::Array)
     }
 
-    fn choose<'a>(&self, from: impl Iterator<Item = &'a Pending>, now: u64) -> Vec<&'a Pending> {
+    fn choose<'a>(
+        &self,
+        candidates: impl Iterator<Item = &'a Pending>,
+        now: u64,
+    ) -> Vec<&'a Pending> {
         let count = usize::try_from(self.count).unwrap_or(usize::MAX);
-        from.take_while(|pending| pending.id <= self.last)
+        candidates
+            .take_while(|pending| pending.id <= self.last)
             .filter(|pending| is_idle(pending, self.idle, now))
             .take(count)
             .collect()
@@ -162,7 +167,7 @@ pub(super) const XCLAIM: Entry = Entry::new("xclaim", -6, Group::Stream, "5.0.0"
         "key group consumer min-idle-time id... [IDLE ms] [TIME unix-time-milliseconds] \
          [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]",
     )
-    .runs::<XClaim>(|args| {
+    .parses_to::<XClaim>(|args| {
         let (key, group) = (args.at(1), args.at(2));
         let absent = no_key_or_group(&key, &group, "");
         Ok(match claim(args) {
@@ -170,7 +175,7 @@ pub(super) const XCLAIM: Entry = Entry::new("xclaim", -6, Group::Stream, "5.0.0"
             Err(live) => IfGroup { key, group, live, absent }.into(),
         })
     })
-    .or::<IfGroup>()
+    .also::<IfGroup>()
     .doc(
         "O(log N) for each id, N being the pending entries",
         "Transfers pending entries to a consumer.",
@@ -227,8 +232,8 @@ impl Given {
 }
 
 fn claim(args: &Args<'_>) -> Result<XClaim, Reply> {
-    let number = |argument: &Bytes, what: &str| {
-        let text = [b"ERR Invalid ", what.as_bytes(), b" argument for XCLAIM"];
+    let number = |argument: &Bytes, name: &str| {
+        let text = [b"ERR Invalid ", name.as_bytes(), b" argument for XCLAIM"];
         text::parse_i64(argument).ok_or_else(|| error::made(&text))
     };
     let idle = number(&args[4], "min-idle-time")?;
@@ -285,7 +290,7 @@ impl WriteCommand for XClaim {
             };
             let times = match group.get(id) {
                 Some(pending) if !is_idle(pending, self.idle, now) => continue,
-                Some(pending) => pending.times,
+                Some(pending) => pending.delivery_count,
                 None if self.makes_pending => 1,
                 None => continue,
             };
@@ -295,7 +300,7 @@ impl WriteCommand for XClaim {
                 id,
                 consumer: self.consumer.clone(),
                 given: self.given.time(now),
-                times: self.times.unwrap_or(times.wrapping_add(i64::from(!self.is_short))),
+                delivery_count: self.times.unwrap_or(times.wrapping_add(i64::from(!self.is_short))),
             });
             let reply = if self.is_short { Reply::Bulk(id.text()) } else { entry(found) };
             claimed.push(state.meter().element(reply)?);
@@ -312,7 +317,7 @@ pub(super) const XAUTOCLAIM: Entry = Entry::new("xautoclaim", -6, Group::Stream,
     .keys(&[KeySpec::new("RW delete", 1, 0, 1)])
     .tips(&["nondeterministic_output"])
     .syntax("key group consumer min-idle-time start [COUNT count] [JUSTID]")
-    .runs::<XAutoClaim>(auto_claim)
+    .parses_to::<XAutoClaim>(auto_claim)
     .doc("O(COUNT)", "Transfers idle pending entries to a consumer, and returns a cursor.");
 
 command! {
@@ -364,10 +369,11 @@ impl WriteCommand for XAutoClaim {
         let group = stream.group(&self.group);
         let mut group = group.ok_or_else(|| no_key_or_group(&self.key, &self.group, ""))?;
         let now = state.now().millis();
-        let all = group.pending().clone();
-        let mut rest = all.range(group.place(self.first)..all.len());
-        let (mut claimed, mut gone, mut attempts) = (Vec::new(), Vec::new(), 0);
-        while attempts < self.count * ATTEMPTS && ((claimed.len() + gone.len()) as u64) < self.count
+        let pending_list = group.pending().clone();
+        let mut rest = pending_list.range(group.place(self.first)..pending_list.len());
+        let (mut claimed, mut deleted, mut attempts) = (Vec::new(), Vec::new(), 0);
+        while attempts < self.count * ATTEMPTS
+            && ((claimed.len() + deleted.len()) as u64) < self.count
         {
             let Some(pending) = rest.next() else { break };
             attempts += 1;
@@ -375,15 +381,15 @@ impl WriteCommand for XAutoClaim {
             // An entry that was deleted from the stream is dropped from the PEL, and reported.
             let Some(found) = stream.get(pending.id) else {
                 group.remove(pending.id);
-                gone.push(text);
+                deleted.push(text);
                 continue;
             };
             if is_idle(pending, self.idle, now) {
                 state.meter().hold(self.consumer.len() as u64)?;
                 group.see(&self.consumer, now);
-                let times = pending.times.wrapping_add(i64::from(!self.is_short));
+                let times = pending.delivery_count.wrapping_add(i64::from(!self.is_short));
                 let consumer = self.consumer.clone();
-                group.set(Pending { id: pending.id, consumer, given: now, times });
+                group.set(Pending { id: pending.id, consumer, given: now, delivery_count: times });
                 claimed.push(state.meter().element(if self.is_short {
                     text
                 } else {
@@ -395,7 +401,7 @@ impl WriteCommand for XAutoClaim {
         let next = rest.next().map_or(Id::ZERO, |pending| pending.id);
         put_group(state, (&self.key, &mut stream), group, &self.consumer);
         keep(state, &self.key, &stream, expires);
-        let (claimed, gone) = (Reply::Array(claimed), Reply::Array(gone));
-        Ok(Reply::Array(vec![Reply::Bulk(next.text()), claimed, gone]))
+        let (claimed, deleted) = (Reply::Array(claimed), Reply::Array(deleted));
+        Ok(Reply::Array(vec![Reply::Bulk(next.text()), claimed, deleted]))
     }
 }

@@ -20,7 +20,7 @@ pub(super) const XLEN: Entry = Entry::new("xlen", 2, Group::Stream, "5.0.0")
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RO", 1, 0, 1)])
     .syntax("key")
-    .runs::<XLen>(|args| Ok(XLen { key: args.at(1) }.into()))
+    .parses_to::<XLen>(|args| Ok(XLen { key: args.at(1) }.into()))
     .doc("O(1)", "Returns the number of entries in a stream.");
 
 command! {
@@ -43,7 +43,7 @@ pub(super) const XRANGE: Entry = Entry::new("xrange", -4, Group::Stream, "5.0.0"
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key start end [COUNT count]")
-    .runs::<XRange>(|args| range(args, false))
+    .parses_to::<XRange>(|args| range(args, false))
     .doc(
         "O(N) in the number of entries answered",
         "Returns the entries in an id range, oldest first.",
@@ -54,7 +54,7 @@ pub(super) const XREVRANGE: Entry = Entry::new("xrevrange", -4, Group::Stream, "
     .categories(&[Category::Stream])
     .keys(&[KeySpec::new("RO access", 1, 0, 1)])
     .syntax("key end start [COUNT count]")
-    .runs::<XRange>(|args| range(args, true))
+    .parses_to::<XRange>(|args| range(args, true))
     .doc(
         "O(N) in the number of entries answered",
         "Returns the entries in an id range, newest first.",
@@ -135,14 +135,15 @@ pub(super) const XREAD: Entry = Entry::new("xread", -4, Group::Stream, "5.0.0")
         find: Find::Range { last: -1, step: 1, limit: 2 },
     }])
     .syntax("[COUNT count] [BLOCK milliseconds] (streams:STREAMS key... id...)")
-    .runs::<XRead>(|args| {
+    .parses_to::<XRead>(|args| {
         let ReadArgs { streams, count, .. } = ReadArgs::read(args, false)?;
         Ok(XRead { streams, count }.into())
     })
-    .waits(|args| {
+    .blocks(|args| {
         let ReadArgs { streams, count, timeout_ms, .. } = ReadArgs::read(args, false)?;
-        let of = |stream: &(Bytes, After)| XRead { streams: vec![stream.clone()], count }.into();
-        let attempts = streams.iter().map(of).collect();
+        let attempt =
+            |stream: &(Bytes, After)| XRead { streams: vec![stream.clone()], count }.into();
+        let attempts = streams.iter().map(attempt).collect();
         let whole = Some(XRead { streams, count }.into());
         Ok(timeout_ms.map(|timeout_ms| Blocking { attempts, whole, timeout_ms }))
     })
@@ -162,16 +163,16 @@ command! {
 
 impl ReadCommand for XRead {
     fn execute(&self, state: &dyn Access) -> Result<Reply, Reply> {
-        let mut found = Vec::new();
+        let mut results = Vec::new();
         for (key, after) in &self.streams {
             let stream = look_up::<Stream>(state, key)?.unwrap_or_default();
             let entries = stream.after(after.id(&stream)?).take(limit(self.count));
             let entries = state.meter().collect(entries.map(entry))?;
             if !entries.is_empty() {
-                found.push((Reply::Bulk(name(key)), Reply::Array(entries)));
+                results.push((Reply::Bulk(name(key)), Reply::Array(entries)));
             }
         }
-        Ok(if found.is_empty() { Reply::NilArray } else { Reply::Keyed(found) })
+        Ok(if results.is_empty() { Reply::NilArray } else { Reply::Keyed(results) })
     }
 
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {

@@ -27,19 +27,19 @@ pub(super) const XREADGROUP: Entry = Entry::new("xreadgroup", -7, Group::Stream,
         "(group_consumer:GROUP group consumer) [COUNT count] [BLOCK milliseconds] [NOACK] \
          (streams:STREAMS key... id...)",
     )
-    .runs::<XReadGroup>(|args| Ok(XReadGroup::of(ReadArgs::read(args, true)?).into()))
-    .waits(|args| {
+    .parses_to::<XReadGroup>(|args| Ok(XReadGroup::of(ReadArgs::read(args, true)?).into()))
+    .blocks(|args| {
         let request = ReadArgs::read(args, true)?;
         let timeout_ms = request.timeout_ms;
         let whole = XReadGroup::of(request);
         // A read of the consumer's pending entries never blocks.
         let waits = whole.streams.iter().all(|(_, after)| !matches!(after, After::Id { .. }));
         let options = XReadGroup { streams: Vec::new(), ..whole.clone() };
-        let of = |stream: &(Bytes, After)| {
+        let attempt = |stream: &(Bytes, After)| {
             XReadGroup { streams: vec![stream.clone()], ..options.clone() }.into()
         };
         Ok(timeout_ms.filter(|_| waits).map(|timeout_ms| Blocking {
-            attempts: whole.streams.iter().map(of).collect(),
+            attempts: whole.streams.iter().map(attempt).collect(),
             whole: Some(whole.clone().into()),
             timeout_ms,
         }))
@@ -70,7 +70,7 @@ impl WriteCommand for XReadGroup {
     fn execute(&self, state: &mut dyn AccessMut) -> Result<Reply, Reply> {
         self.check(state)?;
         let now = state.now().millis();
-        let mut found = Vec::new();
+        let mut results = Vec::new();
         for (key, after) in &self.streams {
             let Some((mut stream, expires)) = collection::<Stream>(state, key)? else { continue };
             let Some(mut group) = stream.group(&self.group) else { continue };
@@ -80,17 +80,17 @@ impl WriteCommand for XReadGroup {
                 _ if stream.after(group.last).len() == 0 => continue,
                 _ => self.next(state.meter(), &stream, &mut group, now)?,
             };
-            found.push((Reply::Bulk(name(key)), Reply::Array(entries)));
+            results.push((Reply::Bulk(name(key)), Reply::Array(entries)));
             put_group(state, (key, &mut stream), group, &self.consumer);
             keep(state, key, &stream, expires);
         }
-        Ok(if found.is_empty() { Reply::NilArray } else { Reply::Keyed(found) })
+        Ok(if results.is_empty() { Reply::NilArray } else { Reply::Keyed(results) })
     }
 
     fn ready(&self, state: &dyn Access) -> Result<u64, Reply> {
         // If the group is gone, wake all blocked clients so that they receive the error.
-        let new = self.check(state).unwrap_or(usize::MAX);
-        Ok(new.div_ceil(limit(self.count)) as u64)
+        let undelivered = self.check(state).unwrap_or(usize::MAX);
+        Ok(undelivered.div_ceil(limit(self.count)) as u64)
     }
 }
 
@@ -109,16 +109,16 @@ impl XReadGroup {
     /// Checks that all streams and groups exist and the ids are valid. Returns the number of
     /// undelivered entries in the first stream.
     fn check(&self, state: &dyn Access) -> Result<usize, Reply> {
-        let mut new = None;
+        let mut undelivered = None;
         for (key, after) in &self.streams {
             let stream = look_up::<Stream>(state, key)?.unwrap_or_default();
             let group = stream.group(&self.group).ok_or_else(|| {
                 no_key_or_group(key, &self.group, " in XREADGROUP with GROUP option")
             })?;
             after.id(&stream)?;
-            new.get_or_insert(stream.after(group.last).len());
+            undelivered.get_or_insert(stream.after(group.last).len());
         }
-        Ok(new.unwrap_or_default())
+        Ok(undelivered.unwrap_or_default())
     }
 
     /// Delivers new entries to the consumer.
@@ -130,16 +130,18 @@ impl XReadGroup {
         now: u64,
     ) -> Result<Vec<Reply>, Reply> {
         group.see(&self.consumer, now);
-        let new = stream.after(group.last).take(limit(self.count));
-        let mut give = |found: &stream::Entry| {
-            stream.advance(group, found.id);
+        let undelivered = stream.after(group.last).take(limit(self.count));
+        let mut deliver = |stored: &stream::Entry| {
+            stream.advance(group, stored.id);
             if !self.is_acknowledged {
                 let consumer = self.consumer.clone();
-                group.set(Pending { id: found.id, consumer, given: now, times: 1 });
+                group.set(Pending { id: stored.id, consumer, given: now, delivery_count: 1 });
             }
-            entry(found)
+            entry(stored)
         };
-        meter.collect(new.map_while(|found| self.charge_name(meter).then(|| give(found))))
+        meter.collect(
+            undelivered.map_while(|stored| self.charge_name(meter).then(|| deliver(stored))),
+        )
     }
 
     /// Redelivers the consumer's pending entries after `after`.
@@ -155,14 +157,18 @@ impl XReadGroup {
         let Some(consumer) = group.consumer(&self.consumer).cloned() else { return Ok(Vec::new()) };
         let start = consumer.pending.partition_point(|id| *id <= after);
         let ids = consumer.pending.range(start..consumer.pending.len());
-        let mut give = |id: &Id| match (stream.get(*id), group.get(*id).cloned()) {
-            (Some(found), Some(pending)) => {
-                group.set(Pending { given: now, times: pending.times.wrapping_add(1), ..pending });
-                entry(found)
+        let mut deliver = |id: &Id| match (stream.get(*id), group.get(*id).cloned()) {
+            (Some(stored), Some(pending)) => {
+                group.set(Pending {
+                    given: now,
+                    delivery_count: pending.delivery_count.wrapping_add(1),
+                    ..pending
+                });
+                entry(stored)
             }
             _ => Reply::Array(vec![Reply::Bulk(id.text()), Reply::NilArray]),
         };
         let ids = ids.take(limit(self.count));
-        meter.collect(ids.map_while(|id| self.charge_name(meter).then(|| give(id))))
+        meter.collect(ids.map_while(|id| self.charge_name(meter).then(|| deliver(id))))
     }
 }

@@ -33,18 +33,18 @@ impl ReadArgs {
         };
         let mut at = 1;
         while let Some(option) = args.get(at) {
-            let more = args.len() - at - 1;
-            if is(option, "BLOCK") && more > 0 {
+            let remaining = args.len() - at - 1;
+            if is(option, "BLOCK") && remaining > 0 {
                 request.timeout_ms = Some(timeout(&args[at + 1])?);
                 at += 2;
-            } else if is(option, "COUNT") && more > 0 {
+            } else if is(option, "COUNT") && remaining > 0 {
                 request.count =
                     u64::try_from(integer(&args[at + 1])?).ok().filter(|count| *count > 0);
                 at += 2;
-            } else if is(option, "STREAMS") && more > 0 {
+            } else if is(option, "STREAMS") && remaining > 0 {
                 request.streams = streams(&args[at + 1..], has_group)?;
                 break;
-            } else if is(option, "GROUP") && more > 1 {
+            } else if is(option, "GROUP") && remaining > 1 {
                 only_with_group("GROUP", has_group)?;
                 request.group = Some((args.at(at + 1), args.at(at + 2)));
                 at += 3;
@@ -90,13 +90,13 @@ fn streams(words: &[Bytes], has_group: bool) -> Result<Vec<(Bytes, After)>, Repl
              specified.",
         ));
     }
-    let (keys, places) = words.split_at(words.len() / 2);
+    let (keys, ids) = words.split_at(words.len() / 2);
     let place = |place| after(place, has_group);
-    Ok(keys.iter().cloned().zip(places.iter().map(place)).collect())
+    Ok(keys.iter().cloned().zip(ids.iter().map(place)).collect())
 }
 
 fn after(argument: &Bytes, has_group: bool) -> After {
-    let wrong = match (&argument[..], has_group) {
+    let message = match (&argument[..], has_group) {
         (b">", true) => return After::Given,
         (b">", false) => {
             "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
@@ -109,5 +109,5 @@ fn after(argument: &Bytes, has_group: bool) -> After {
         }
         _ => return After::read(argument),
     };
-    After::Refused { error: error::fixed(wrong) }
+    After::Refused { error: error::fixed(message) }
 }
