@@ -100,7 +100,7 @@ impl Laggard {
         if needed <= *level {
             return None;
         }
-        let why = match is_silent {
+        let reason = match is_silent {
             true => format!("node {node} is down. Start it, or remove it from the cluster"),
             false => format!(
                 "node {node} runs an older version, or its setting cluster-version-max prevents it. Upgrade the \
@@ -108,7 +108,7 @@ impl Laggard {
             ),
         };
         Some(format!(
-            "ERR the command needs level {needed}, and the store has level {level}: {why}"
+            "ERR the command needs level {needed}, and the store has level {level}: {reason}"
         ))
     }
 }
@@ -153,18 +153,23 @@ impl RoutingTable {
 
     /// Returns a slot's owner, or `None` if it is unassigned.
     pub fn owner(&self, slot: Slot) -> Option<GroupId> {
-        self.configuration.as_ref().map_or(Some(FIRST_GROUP), |known| known.owner(slot))
+        self.configuration
+            .as_ref()
+            .map_or(Some(FIRST_GROUP), |configuration| configuration.owner(slot))
     }
 
-    /// Returns, for each group that owns slots, a key that hashes to one of them. `named` generates
+    /// Returns, for each group that owns slots, a key that hashes to one of them. `candidate_key` generates
     /// candidate keys from a counter.
-    pub fn key_in_each_group(&self, named: impl Fn(u32) -> Bytes) -> BTreeMap<GroupId, Bytes> {
-        let Some(known) = &self.configuration else { return BTreeMap::new() };
+    pub fn key_in_each_group(
+        &self,
+        candidate_key: impl Fn(u32) -> Bytes,
+    ) -> BTreeMap<GroupId, Bytes> {
+        let Some(configuration) = &self.configuration else { return BTreeMap::new() };
         let groups = self.data_groups().map(|(group, _)| group);
-        let groups = groups.filter(|group| !known.slots_of(Some(*group)).is_empty());
+        let groups = groups.filter(|group| !configuration.slots_of(Some(*group)).is_empty());
         let key = |group| {
-            let mut keys = (0..).map(&named);
-            Some((group, keys.find(|key| known.owner(Slot::of(key)) == Some(group))?))
+            let mut keys = (0..).map(&candidate_key);
+            Some((group, keys.find(|key| configuration.owner(Slot::of(key)) == Some(group))?))
         };
         groups.filter_map(key).collect()
     }
@@ -174,12 +179,16 @@ impl RoutingTable {
     pub fn unserved(&self) -> Option<Unserved> {
         let is_alive = |node: &NodeId| self.nodes.get(node).is_some_and(|(_, is_alive)| *is_alive);
         let fault = |group: GroupId| {
-            let place = self.groups.get(&group);
-            let Some((place, leader)) = place.and_then(|place| Some((place, place.leader?))) else {
+            let placement = self.groups.get(&group);
+            let Some((placement, leader)) =
+                placement.and_then(|placement| Some((placement, placement.leader?)))
+            else {
                 return Some(Unserved::NoLeader(group));
             };
-            let (heard, of) =
-                (place.nodes.iter().filter(|node| is_alive(node)).count(), place.nodes.len());
+            let (heard, of) = (
+                placement.nodes.iter().filter(|node| is_alive(node)).count(),
+                placement.nodes.len(),
+            );
             if heard <= of / 2 {
                 return Some(Unserved::NoMajority { group, heard, of });
             }
@@ -187,15 +196,18 @@ impl RoutingTable {
         };
         match &self.configuration {
             None => fault(FIRST_GROUP),
-            Some(known) => {
-                known.runs().find_map(|(.., owner)| owner.map_or(Some(Unserved::NoOwner), fault))
-            }
+            Some(configuration) => configuration
+                .runs()
+                .find_map(|(.., owner)| owner.map_or(Some(Unserved::NoOwner), fault)),
         }
     }
 
     /// Returns all groups except the controller.
     pub fn data_groups(&self) -> impl Iterator<Item = (GroupId, &GroupPlace)> {
-        self.groups.iter().filter(|(id, _)| **id != CONTROLLER).map(|(id, place)| (*id, place))
+        self.groups
+            .iter()
+            .filter(|(id, _)| **id != CONTROLLER)
+            .map(|(id, placement)| (*id, placement))
     }
 
     /// Returns a group's leader, if known.
@@ -210,10 +222,10 @@ mod tests {
 
     fn routing_table(leader: Option<u64>, alive: [bool; 3]) -> RoutingTable {
         let nodes = [1, 2, 3].map(NodeId);
-        let place = GroupPlace { leader: leader.map(NodeId), nodes: nodes.to_vec() };
+        let placement = GroupPlace { leader: leader.map(NodeId), nodes: nodes.to_vec() };
         let alive = nodes.into_iter().zip(alive);
         RoutingTable {
-            groups: [(FIRST_GROUP, place)].into(),
+            groups: [(FIRST_GROUP, placement)].into(),
             nodes: alive
                 .map(|(id, alive)| (id, (NodeInfo { id, ..NodeInfo::default() }, alive)))
                 .collect(),
@@ -222,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_served_by_a_leader_that_is_heard_with_a_majority() {
+    fn unserved_requires_live_leader_and_quorum() {
         let group = FIRST_GROUP;
         let silent = Unserved::SilentLeader { group, leader: NodeId(2) };
         let cases = [

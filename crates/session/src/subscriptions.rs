@@ -119,9 +119,9 @@ impl Subscriptions {
         if subscribes {
             self.names_mut(topic).entry(name.clone()).or_default().insert(connection);
             self.connections.entry(connection).or_default().insert((topic, name.clone()));
-        } else if let Some(own) = self.connections.get_mut(&connection) {
-            own.remove(&(topic, name.clone()));
-            if own.is_empty() {
+        } else if let Some(subscribed) = self.connections.get_mut(&connection) {
+            subscribed.remove(&(topic, name.clone()));
+            if subscribed.is_empty() {
                 self.connections.remove(&connection);
             }
             self.remove(connection, topic, name);
@@ -150,23 +150,23 @@ impl Subscriptions {
         self.connections.keys().copied()
     }
 
-    /// Calls `hand` for each subscription that matches a message. Returns their number.
-    pub fn spread(&self, message: &Message, mut hand: impl FnMut(u64, Heard)) -> usize {
+    /// Calls `deliver` for each subscription that matches a message. Returns their number.
+    pub fn spread(&self, message: &Message, mut deliver: impl FnMut(u64, Heard)) -> usize {
         let mut count = 0;
-        let mut each = |subscribers: &BTreeSet<u64>, pattern: Option<&Bytes>| {
+        let mut deliver_all = |subscribers: &BTreeSet<u64>, pattern: Option<&Bytes>| {
             for &connection in subscribers {
                 count += 1;
                 let (message, pattern) = (message.clone(), pattern.cloned());
-                hand(connection, Heard::Message { message, pattern });
+                deliver(connection, Heard::Message { message, pattern });
             }
         };
         if let Some(subscribers) = self.names(message.topic).get(&message.channel) {
-            each(subscribers, None);
+            deliver_all(subscribers, None);
         }
         if message.topic == Topic::Channel {
             for (pattern, subscribers) in &self.patterns {
                 if glob::matches(pattern, &message.channel) {
-                    each(subscribers, Some(pattern));
+                    deliver_all(subscribers, Some(pattern));
                 }
             }
         }
@@ -205,37 +205,37 @@ mod tests {
     use super::*;
 
     fn heard(
-        all: &Subscriptions,
+        table: &Subscriptions,
         topic: Topic,
         channel: &'static str,
     ) -> Vec<(u64, Option<Bytes>)> {
         let message = Message { topic, channel: channel.into(), payload: Bytes::new() };
-        let mut heard = Vec::new();
-        let count = all.spread(&message, |connection, one| {
-            let Heard::Message { pattern, .. } = one else { panic!("{one:?} is not a message") };
-            heard.push((connection, pattern));
+        let mut recipients = Vec::new();
+        let count = table.spread(&message, |connection, push| {
+            let Heard::Message { pattern, .. } = push else { panic!("{push:?} is not a message") };
+            recipients.push((connection, pattern));
         });
-        assert_eq!(count, heard.len());
-        heard
+        assert_eq!(count, recipients.len());
+        recipients
     }
 
     #[test]
-    fn a_message_goes_to_its_channel_and_to_patterns_but_shard_channels_are_apart() {
-        let mut all = Subscriptions::default();
-        all.set(1, Topic::Channel, &"news".into(), true);
-        all.set(1, Topic::Pattern, &"n*".into(), true);
-        all.set(2, Topic::Pattern, &"n*".into(), true);
-        all.set(3, Topic::Shard, &"news".into(), true);
+    fn message_matches_channel_and_patterns() {
+        let mut table = Subscriptions::default();
+        table.set(1, Topic::Channel, &"news".into(), true);
+        table.set(1, Topic::Pattern, &"n*".into(), true);
+        table.set(2, Topic::Pattern, &"n*".into(), true);
+        table.set(3, Topic::Shard, &"news".into(), true);
         let pattern = || Some(Bytes::from("n*"));
         assert_eq!(
-            heard(&all, Topic::Channel, "news"),
+            heard(&table, Topic::Channel, "news"),
             [(1, None), (1, pattern()), (2, pattern())]
         );
-        assert_eq!(heard(&all, Topic::Shard, "news"), [(3, None)]);
-        assert_eq!(heard(&all, Topic::Channel, "olds"), []);
-        all.set(1, Topic::Channel, &"news".into(), false);
-        all.set(1, Topic::Pattern, &"n*".into(), false);
-        assert_eq!(heard(&all, Topic::Channel, "news"), [(2, pattern())]);
-        assert_eq!(all.all(Topic::Channel).count(), 0);
+        assert_eq!(heard(&table, Topic::Shard, "news"), [(3, None)]);
+        assert_eq!(heard(&table, Topic::Channel, "olds"), []);
+        table.set(1, Topic::Channel, &"news".into(), false);
+        table.set(1, Topic::Pattern, &"n*".into(), false);
+        assert_eq!(heard(&table, Topic::Channel, "news"), [(2, pattern())]);
+        assert_eq!(table.all(Topic::Channel).count(), 0);
     }
 }

@@ -84,10 +84,10 @@ impl Tracking {
 
     /// Returns the numbers of tracking clients, keys, entries and prefixes.
     pub fn counts(&self) -> [usize; 4] {
-        let prefixes = self.clients.values().filter_map(|one| one.options.prefixes.as_ref());
+        let prefixes = self.clients.values().filter_map(|client| client.options.prefixes.as_ref());
         let prefixes: BTreeSet<&Bytes> = prefixes.flatten().collect();
-        let notes = self.keys.values().map(BTreeMap::len).sum();
-        [self.clients.len(), self.keys.len(), notes, prefixes.len()]
+        let entries = self.keys.values().map(BTreeMap::len).sum();
+        [self.clients.len(), self.keys.len(), entries, prefixes.len()]
     }
 
     /// Turns tracking on for a connection, or changes its options.
@@ -107,12 +107,14 @@ impl Tracking {
             self.keys.clear();
             self.bytes = 0;
         }
-        let lost = self.clients.iter_mut().filter(|(_, one)| one.options.redirect == connection);
-        lost.map(|(id, client)| {
-            client.is_broken = true;
-            (*id, Heard::Unheard(connection))
-        })
-        .collect()
+        let redirectors =
+            self.clients.iter_mut().filter(|(_, one)| one.options.redirect == connection);
+        redirectors
+            .map(|(id, client)| {
+                client.is_broken = true;
+                (*id, Heard::Unheard(connection))
+            })
+            .collect()
     }
 
     /// Returns whether a connection's `REDIRECT` target has closed.
@@ -123,13 +125,13 @@ impl Tracking {
     /// Tracks a key that a connection is about to read. `ticket` must increase with each read.
     /// Returns the invalidations for any evicted keys.
     pub fn note(&mut self, connection: u64, key: &[u8], ticket: u64) -> TrackingNews {
-        let mut news = TrackingNews::new();
+        let mut pushes = TrackingNews::new();
         if !self.clients.contains_key(&connection) {
-            return news;
+            return pushes;
         }
         if let Some(readers) = self.keys.get_mut(key) {
-            if let std::collections::btree_map::Entry::Vacant(free) = readers.entry(connection) {
-                free.insert(ticket);
+            if let std::collections::btree_map::Entry::Vacant(vacant) = readers.entry(connection) {
+                vacant.insert(ticket);
                 self.bytes += ENTRY_BYTES;
             }
         } else {
@@ -137,111 +139,113 @@ impl Tracking {
             self.keys.insert(Bytes::copy_from_slice(key), BTreeMap::from([(connection, ticket)]));
             self.bytes += ENTRY_BYTES + key.len();
         }
-        self.forget(&mut news);
-        news
+        self.forget(&mut pushes);
+        pushes
     }
 
     /// Sets the maximum number of keys, or 0 for no limit. Returns the invalidations for any
     /// evicted keys.
     pub fn limit(&mut self, keys_max: usize) -> TrackingNews {
         self.keys_max = keys_max;
-        let mut news = TrackingNews::new();
-        self.forget(&mut news);
-        news
+        let mut pushes = TrackingNews::new();
+        self.forget(&mut pushes);
+        pushes
     }
 
     /// Evicts keys until the table is within its limits.
-    fn forget(&mut self, news: &mut TrackingNews) {
+    fn forget(&mut self, pushes: &mut TrackingNews) {
         while self.bytes > self.bytes_max || self.keys_max > 0 && self.keys.len() > self.keys_max {
             let from = (std::ops::Bound::Excluded(&self.forgotten), std::ops::Bound::Unbounded);
             let next = self.keys.range::<Bytes, _>(from).next().or(self.keys.first_key_value());
             let Some((key, _)) = next else { break };
             self.forgotten = key.clone();
-            self.change(&self.forgotten.clone(), None, news);
+            self.change(&self.forgotten.clone(), None, pushes);
         }
     }
 
     /// Returns invalidations for those of `keys` that are untracked, or have changed since the read
     /// with `ticket`.
     pub fn gone(&self, connection: u64, keys: &[Bytes], ticket: u64) -> TrackingNews {
-        let mut news = TrackingNews::new();
-        let Some(client) = self.clients.get(&connection) else { return news };
-        let noted = |key: &Bytes| self.keys.get(key).and_then(|readers| readers.get(&connection));
-        let gone = keys.iter().filter(|key| noted(key).is_none_or(|first| *first > ticket));
-        for key in gone {
-            client.invalidate(connection, Some(vec![key.clone()]), &mut news);
+        let mut pushes = TrackingNews::new();
+        let Some(client) = self.clients.get(&connection) else { return pushes };
+        let first_read =
+            |key: &Bytes| self.keys.get(key).and_then(|readers| readers.get(&connection));
+        let stale = keys.iter().filter(|key| first_read(key).is_none_or(|first| *first > ticket));
+        for key in stale {
+            client.invalidate(connection, Some(vec![key.clone()]), &mut pushes);
         }
-        news
+        pushes
     }
 
     /// Returns the invalidations for changed keys. `connection` maps a writer's client id to its
     /// local connection, if any.
     pub fn touch(
         &mut self,
-        touched: ChangedKeys,
+        changed: ChangedKeys,
         connection: impl Fn(ClientId) -> Option<u64>,
     ) -> TrackingNews {
-        let mut news = TrackingNews::new();
-        if touched.all {
-            self.forget_all(&mut news);
+        let mut pushes = TrackingNews::new();
+        if changed.all {
+            self.forget_all(&mut pushes);
         }
-        let keys = touched.keys.into_iter().map(|(by, key)| (by.and_then(&connection), key));
+        let keys =
+            changed.keys.into_iter().map(|(writer, key)| (writer.and_then(&connection), key));
         let keys: Vec<(Option<u64>, Bytes)> = keys.collect();
-        for (by, key) in &keys {
-            self.change(key, *by, &mut news);
+        for (writer, key) in &keys {
+            self.change(key, *writer, &mut pushes);
         }
         for (id, client) in &self.clients {
             // A `BCAST` client gets one message per prefix, with the batch's matching keys
             // deduplicated.
             for prefix in client.options.prefixes.iter().flatten() {
-                let hears = |(by, key): &&(Option<u64>, Bytes)| {
-                    let is_own = client.options.skips_own && *by == Some(*id);
+                let matches = |(writer, key): &&(Option<u64>, Bytes)| {
+                    let is_own = client.options.skips_own && *writer == Some(*id);
                     !is_own && key.starts_with(prefix)
                 };
                 let keys: BTreeSet<&Bytes> =
-                    keys.iter().filter(hears).map(|(_, key)| key).collect();
+                    keys.iter().filter(matches).map(|(_, key)| key).collect();
                 if !keys.is_empty() {
-                    client.invalidate(*id, Some(keys.into_iter().cloned().collect()), &mut news);
+                    client.invalidate(*id, Some(keys.into_iter().cloned().collect()), &mut pushes);
                 }
             }
         }
-        news
+        pushes
     }
 
     /// Invalidates all clients' caches, after changes may have been missed.
     pub fn miss(&mut self) -> TrackingNews {
-        let mut news = TrackingNews::new();
-        self.forget_all(&mut news);
-        news
+        let mut pushes = TrackingNews::new();
+        self.forget_all(&mut pushes);
+        pushes
     }
 
-    fn forget_all(&mut self, news: &mut TrackingNews) {
+    fn forget_all(&mut self, pushes: &mut TrackingNews) {
         self.keys.clear();
         self.bytes = 0;
-        self.clients.iter().for_each(|(id, client)| client.invalidate(*id, None, news));
+        self.clients.iter().for_each(|(id, client)| client.invalidate(*id, None, pushes));
     }
 
     /// Removes a key's entries, and sends invalidations to their connections.
-    fn change(&mut self, key: &Bytes, by: Option<u64>, news: &mut TrackingNews) {
+    fn change(&mut self, key: &Bytes, writer: Option<u64>, pushes: &mut TrackingNews) {
         let Some(readers) = self.keys.remove(key) else { return };
         self.bytes -= key.len() + ENTRY_BYTES * readers.len();
         for id in readers.into_keys() {
             if let Some(client) = self.clients.get(&id)
                 && client.options.prefixes.is_none()
-                && !(client.options.skips_own && by == Some(id))
+                && !(client.options.skips_own && writer == Some(id))
             {
-                client.invalidate(id, Some(vec![key.clone()]), news);
+                client.invalidate(id, Some(vec![key.clone()]), pushes);
             }
         }
     }
 }
 
 impl Client {
-    fn invalidate(&self, connection: u64, keys: Option<Vec<Bytes>>, news: &mut TrackingNews) {
+    fn invalidate(&self, connection: u64, keys: Option<Vec<Bytes>>, pushes: &mut TrackingNews) {
         let redirect = self.options.redirect;
         let is_redirected = redirect != 0;
         let to = if is_redirected { redirect } else { connection };
-        news.push((to, Heard::Changed { keys, is_redirected }));
+        pushes.push((to, Heard::Changed { keys, is_redirected }));
     }
 }
 
@@ -249,8 +253,8 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn shown(news: TrackingNews) -> Vec<String> {
-        let one = |(to, heard)| match heard {
+    fn shown(pushes: TrackingNews) -> Vec<String> {
+        let format_push = |(to, push)| match push {
             Heard::Changed { keys: Some(keys), .. } => {
                 let keys: Vec<_> = keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
                 format!("{to} {}", keys.join(" "))
@@ -259,81 +263,81 @@ mod tests {
             Heard::Unheard(lost) => format!("{to} lost {lost}"),
             Heard::Message { .. } => panic!("no message was sent"),
         };
-        news.into_iter().map(one).collect()
+        pushes.into_iter().map(format_push).collect()
     }
 
-    fn written(all: &mut Tracking, keys: &[&'static str], by: u64) -> Vec<String> {
-        let id = ClientId { connection: by, ..ClientId::default() };
+    fn written(table: &mut Tracking, keys: &[&'static str], writer: u64) -> Vec<String> {
+        let id = ClientId { connection: writer, ..ClientId::default() };
         let keys = keys.iter().map(|key| (Some(id), Bytes::from(*key))).collect();
-        shown(all.touch(ChangedKeys { all: false, keys }, |id| Some(id.connection)))
+        shown(table.touch(ChangedKeys { all: false, keys }, |id| Some(id.connection)))
     }
 
     #[test]
-    fn a_change_is_told_once_to_whoever_read_the_key() {
-        let mut all = Tracking::default();
-        all.begin(1, TrackingOptions::default());
-        all.begin(2, TrackingOptions { redirect: 9, ..TrackingOptions::default() });
+    fn change_invalidates_readers_once() {
+        let mut table = Tracking::default();
+        table.begin(1, TrackingOptions::default());
+        table.begin(2, TrackingOptions { redirect: 9, ..TrackingOptions::default() });
         for connection in [1, 2, 3] {
-            assert_eq!(shown(all.note(connection, b"a", 1)), [""; 0]);
+            assert_eq!(shown(table.note(connection, b"a", 1)), [""; 0]);
         }
-        assert_eq!(written(&mut all, &["b", "a", "a"], 1), ["1 a", "9 a"]);
-        assert_eq!(shown(all.leave(9)), ["2 lost 9"]);
-        assert!(all.is_broken(2) && !all.is_broken(1));
+        assert_eq!(written(&mut table, &["b", "a", "a"], 1), ["1 a", "9 a"]);
+        assert_eq!(shown(table.leave(9)), ["2 lost 9"]);
+        assert!(table.is_broken(2) && !table.is_broken(1));
     }
 
     #[test]
-    fn a_reply_that_a_change_has_overtaken_is_told_of() {
-        let mut all = Tracking::default();
-        all.begin(1, TrackingOptions::default());
+    fn overtaken_read_is_invalidated() {
+        let mut table = Tracking::default();
+        table.begin(1, TrackingOptions::default());
         let keys = ["a", "b"].map(Bytes::from);
-        keys.iter().for_each(|key| drop(all.note(1, key, 5)));
-        assert_eq!(shown(all.gone(1, &keys, 5)), [""; 0]);
-        written(&mut all, &["a"], 2);
-        assert_eq!(shown(all.gone(1, &keys, 5)), ["1 a"]);
+        keys.iter().for_each(|key| drop(table.note(1, key, 5)));
+        assert_eq!(shown(table.gone(1, &keys, 5)), [""; 0]);
+        written(&mut table, &["a"], 2);
+        assert_eq!(shown(table.gone(1, &keys, 5)), ["1 a"]);
         // A later read of the same key creates a new entry.
-        all.note(1, b"a", 6);
-        assert_eq!(shown(all.gone(1, &keys, 5)), ["1 a"]);
-        assert_eq!(shown(all.gone(1, &keys, 6)), [""; 0]);
+        table.note(1, b"a", 6);
+        assert_eq!(shown(table.gone(1, &keys, 5)), ["1 a"]);
+        assert_eq!(shown(table.gone(1, &keys, 6)), [""; 0]);
     }
 
     #[test]
-    fn each_prefix_has_a_message_of_its_own() {
-        let mut all = Tracking::default();
+    fn broadcast_sends_one_push_per_prefix() {
+        let mut table = Tracking::default();
         let prefixes = Some(["a:", "b:"].map(Bytes::from).into());
-        all.begin(1, TrackingOptions { prefixes, ..TrackingOptions::default() });
-        assert_eq!(written(&mut all, &["b:1", "a:2", "c", "a:1"], 2), ["1 a:1 a:2", "1 b:1"]);
+        table.begin(1, TrackingOptions { prefixes, ..TrackingOptions::default() });
+        assert_eq!(written(&mut table, &["b:1", "a:2", "c", "a:1"], 2), ["1 a:1 a:2", "1 b:1"]);
     }
 
     #[test]
-    fn prefixes_and_own_writes() {
-        let mut all = Tracking::default();
+    fn noloop_skips_own_writes() {
+        let mut table = Tracking::default();
         let prefixes = |prefix: &'static str| Some(BTreeSet::from([prefix.into()]));
-        all.begin(1, TrackingOptions { prefixes: prefixes("u:"), ..TrackingOptions::default() });
-        all.begin(2, TrackingOptions { prefixes: prefixes(""), skips_own: true, redirect: 0 });
-        all.begin(3, TrackingOptions { skips_own: true, ..TrackingOptions::default() });
-        all.note(3, b"u:1", 1);
-        assert_eq!(written(&mut all, &["u:1", "v", "u:1"], 2), ["3 u:1", "1 u:1"]);
-        assert_eq!(written(&mut all, &["v"], 3), ["2 v"]);
-        all.note(3, b"v", 1);
-        assert_eq!(written(&mut all, &["v"], 3), ["2 v"]);
-        assert_eq!(shown(all.miss()), ["1 all", "2 all", "3 all"]);
+        table.begin(1, TrackingOptions { prefixes: prefixes("u:"), ..TrackingOptions::default() });
+        table.begin(2, TrackingOptions { prefixes: prefixes(""), skips_own: true, redirect: 0 });
+        table.begin(3, TrackingOptions { skips_own: true, ..TrackingOptions::default() });
+        table.note(3, b"u:1", 1);
+        assert_eq!(written(&mut table, &["u:1", "v", "u:1"], 2), ["3 u:1", "1 u:1"]);
+        assert_eq!(written(&mut table, &["v"], 3), ["2 v"]);
+        table.note(3, b"v", 1);
+        assert_eq!(written(&mut table, &["v"], 3), ["2 v"]);
+        assert_eq!(shown(table.miss()), ["1 all", "2 all", "3 all"]);
     }
 
     #[test]
-    fn a_full_table_forgets_keys_and_says_so() {
-        let mut all = Tracking::default();
-        all.begin(1, TrackingOptions::default());
-        all.limit(2);
-        assert_eq!(shown([all.note(1, b"a", 1), all.note(1, b"b", 2)].concat()), [""; 0]);
-        assert_eq!(shown(all.note(1, b"c", 3)), ["1 a"]);
-        assert_eq!(shown(all.note(1, b"a", 4)), ["1 b"]);
-        assert_eq!(shown(all.limit(1)), ["1 c"]);
-        assert_eq!((shown(all.limit(2)), shown(all.note(1, b"d", 4))), (vec![], vec![]));
-        all.bytes_max = 3 * ENTRY_BYTES;
+    fn eviction_sends_invalidations() {
+        let mut table = Tracking::default();
+        table.begin(1, TrackingOptions::default());
+        table.limit(2);
+        assert_eq!(shown([table.note(1, b"a", 1), table.note(1, b"b", 2)].concat()), [""; 0]);
+        assert_eq!(shown(table.note(1, b"c", 3)), ["1 a"]);
+        assert_eq!(shown(table.note(1, b"a", 4)), ["1 b"]);
+        assert_eq!(shown(table.limit(1)), ["1 c"]);
+        assert_eq!((shown(table.limit(2)), shown(table.note(1, b"d", 4))), (vec![], vec![]));
+        table.bytes_max = 3 * ENTRY_BYTES;
         let long = [b'x'; 2 * ENTRY_BYTES];
-        assert_eq!(all.note(1, &long, 5).len(), 2);
-        assert_eq!(all.counts(), [1, 1, 1, 0]);
-        all.leave(1);
-        assert_eq!((all.counts(), all.bytes), ([0; 4], 0));
+        assert_eq!(table.note(1, &long, 5).len(), 2);
+        assert_eq!(table.counts(), [1, 1, 1, 0]);
+        table.leave(1);
+        assert_eq!((table.counts(), table.bytes), ([0; 4], 0));
     }
 }

@@ -230,33 +230,34 @@ impl ArgumentLog {
         self.bytes.extend(&u32::try_from(number).unwrap_or(u32::MAX).to_be_bytes());
     }
 
-    /// Decodes the arguments at offset `place`, in slow log format.
-    fn read(&self, place: u64) -> Vec<Bytes> {
-        let from = usize::try_from(place.saturating_sub(self.start)).unwrap_or(usize::MAX);
+    /// Decodes the arguments at offset `offset`, in slow log format.
+    fn read(&self, offset: u64) -> Vec<Bytes> {
+        let from = usize::try_from(offset.saturating_sub(self.start)).unwrap_or(usize::MAX);
         let mut bytes = self.bytes.iter().copied().skip(from);
         let mut number =
             || bytes.by_ref().take(4).fold(0, |sum, byte| sum << 8 | usize::from(byte));
-        let (all, kept) = (number(), number());
+        let (total, kept) = (number(), number());
         let mut args = Vec::with_capacity(kept + 1);
         for _ in 0..kept {
             let length = bytes.by_ref().take(4).fold(0, |sum, byte| sum << 8 | usize::from(byte));
             let mut arg: Vec<u8> = bytes.by_ref().take(length.min(ARGUMENT_BYTES_MAX)).collect();
             if length > ARGUMENT_BYTES_MAX {
-                let more = length - ARGUMENT_BYTES_MAX;
-                arg.extend_from_slice(format!("... ({more} more bytes)").as_bytes());
+                let omitted = length - ARGUMENT_BYTES_MAX;
+                arg.extend_from_slice(format!("... ({omitted} more bytes)").as_bytes());
             }
             args.push(arg.into());
         }
-        if all > kept {
-            args.push(format!("... ({} more arguments)", all - kept).into());
+        if total > kept {
+            args.push(format!("... ({} more arguments)", total - kept).into());
         }
         args
     }
 
-    /// Discards everything before offset `place`, or the whole log if it is `None`.
-    fn trim(&mut self, place: Option<u64>) {
-        let upto = place.unwrap_or_else(|| self.end()).max(self.start);
-        let count = usize::try_from(upto - self.start).unwrap_or(usize::MAX).min(self.bytes.len());
+    /// Discards everything before offset `offset`, or the whole log if it is `None`.
+    fn trim(&mut self, offset: Option<u64>) {
+        let end_offset = offset.unwrap_or_else(|| self.end()).max(self.start);
+        let count =
+            usize::try_from(end_offset - self.start).unwrap_or(usize::MAX).min(self.bytes.len());
         self.bytes.drain(..count);
         self.start += count as u64;
     }
@@ -271,66 +272,66 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_shortened_as_in_redis() {
+    fn truncates_arguments_like_redis() {
         let mut arguments = ArgumentLog::default();
         let long = format!("set k {}", "x".repeat(200));
         let many = vec!["a"; 40].join(" ");
-        let places = ["get k", &long, &many].map(|line| {
-            let place = arguments.end();
+        let offsets = ["get k", &long, &many].map(|line| {
+            let offset = arguments.end();
             arguments.add(&args(line));
-            place
+            offset
         });
-        assert_eq!(arguments.read(places[0]), args("get k"));
-        let shown = format!("{}... (72 more bytes)", "x".repeat(128));
-        assert_eq!(arguments.read(places[1]), [&args("set k")[..], &[shown.into()]].concat());
-        let mut shown = vec![Bytes::from_static(b"a"); 31];
-        shown.push("... (9 more arguments)".into());
-        arguments.trim(Some(places[2]));
-        assert_eq!(arguments.read(places[2]), shown);
+        assert_eq!(arguments.read(offsets[0]), args("get k"));
+        let expected = format!("{}... (72 more bytes)", "x".repeat(128));
+        assert_eq!(arguments.read(offsets[1]), [&args("set k")[..], &[expected.into()]].concat());
+        let mut expected = vec![Bytes::from_static(b"a"); 31];
+        expected.push("... (9 more arguments)".into());
+        arguments.trim(Some(offsets[2]));
+        assert_eq!(arguments.read(offsets[2]), expected);
         arguments.trim(None);
         assert!(arguments.bytes.is_empty());
     }
 
     #[test]
-    fn passwords_are_not_kept() {
-        let shown = |line| {
+    fn redacts_passwords() {
+        let logged = |line| {
             let mut arguments = ArgumentLog::default();
             arguments.add(&args(line));
             arguments.read(0)
         };
-        assert_eq!(shown("AUTH secret"), args("AUTH (redacted)"));
+        assert_eq!(logged("AUTH secret"), args("AUTH (redacted)"));
         assert_eq!(
-            shown("hello 3 auth u p setname n"),
+            logged("hello 3 auth u p setname n"),
             args("hello 3 auth (redacted) (redacted) setname n")
         );
-        assert_eq!(shown("set auth v"), args("set auth v"));
-        assert_eq!(shown("ACL setuser u >p"), args("ACL setuser (redacted) (redacted)"));
-        assert_eq!(shown("AUTH a b c"), args("AUTH (redacted) (redacted) (redacted)"));
-        assert_eq!(shown("ACL dryrun u AUTH p"), args("ACL dryrun u AUTH (redacted)"));
+        assert_eq!(logged("set auth v"), args("set auth v"));
+        assert_eq!(logged("ACL setuser u >p"), args("ACL setuser (redacted) (redacted)"));
+        assert_eq!(logged("AUTH a b c"), args("AUTH (redacted) (redacted) (redacted)"));
+        assert_eq!(logged("ACL dryrun u AUTH p"), args("ACL dryrun u AUTH (redacted)"));
         assert_eq!(
-            shown("config SET maxmemory 1 RequirePass p masterauth p masteruser u timeout 0"),
+            logged("config SET maxmemory 1 RequirePass p masterauth p masteruser u timeout 0"),
             args(
                 "config SET maxmemory 1 RequirePass (redacted) masterauth (redacted) masteruser (redacted) timeout 0"
             )
         );
         assert_eq!(
-            shown("config set tls-key-file-pass p"),
+            logged("config set tls-key-file-pass p"),
             args("config set tls-key-file-pass (redacted)")
         );
-        assert_eq!(shown("config get requirepass port"), args("config get requirepass port"));
-        assert_eq!(shown("ACL getuser u"), args("ACL getuser u"));
+        assert_eq!(logged("config get requirepass port"), args("config get requirepass port"));
+        assert_eq!(logged("ACL getuser u"), args("ACL getuser u"));
     }
 
     #[test]
-    fn a_long_pipeline_keeps_little_of_each_command() {
+    fn long_pipeline_keeps_only_command_names() {
         let mut arguments = ArgumentLog::default();
         let line = format!("set k {}", "x".repeat(1000));
         for _ in 0..1000 {
             arguments.add(&args(&line));
         }
         assert!(arguments.bytes.len() < 2 * ARGUMENT_LOG_BYTES_MAX, "{}", arguments.bytes.len());
-        let place = arguments.end();
+        let offset = arguments.end();
         arguments.add(&args(&line));
-        assert_eq!(arguments.read(place), [&b"set"[..], b"... (2 more arguments)"]);
+        assert_eq!(arguments.read(offset), [&b"set"[..], b"... (2 more arguments)"]);
     }
 }

@@ -31,9 +31,9 @@ pub(crate) fn parse_with_seed(
 /// Returns the node's settings that `OBJECT ENCODING` depends on.
 fn form_limits(host: &dyn Host) -> FormLimits {
     let FormLimits { hash, sorted_set, integers } = FormLimits::default();
-    let number = |name: &'static str, unset: u64| {
-        let found = host.config_get(&[Bytes::from_static(name.as_bytes())]);
-        found.first().and_then(|(_, value)| value.parse().ok()).unwrap_or(unset)
+    let number = |name: &'static str, default: u64| {
+        let settings = host.config_get(&[Bytes::from_static(name.as_bytes())]);
+        settings.first().and_then(|(_, value)| value.parse().ok()).unwrap_or(default)
     };
     FormLimits {
         hash: (
@@ -92,12 +92,15 @@ pub(crate) fn redact_secrets(args: &[Bytes]) -> impl Iterator<Item = &[u8]> {
         () => usize::MAX,
     };
     let (is_hello, is_config) = (is_keyword(&args[0], b"hello"), is_named(b"config", b"set"));
-    args.iter().enumerate().map(move |(at, arg)| {
-        let follows_auth =
-            || args[at.saturating_sub(2)..at].iter().any(|it| is_keyword(it, b"auth"));
-        let is_secret = at >= hidden_from
+    args.iter().enumerate().map(move |(index, arg)| {
+        let follows_auth = || {
+            args[index.saturating_sub(2)..index]
+                .iter()
+                .any(|previous| is_keyword(previous, b"auth"))
+        };
+        let is_secret = index >= hidden_from
             || is_hello && follows_auth()
-            || is_config && at > 2 && is_secret_setting(&args[at - 1]);
+            || is_config && index > 2 && is_secret_setting(&args[index - 1]);
         if is_secret { &b"(redacted)"[..] } else { arg }
     })
 }

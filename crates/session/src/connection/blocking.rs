@@ -134,7 +134,7 @@ impl Blocked {
     }
 
     fn attempts_of(&self, part: &Part) -> Vec<Parsed> {
-        part.attempts.iter().map(|&at| self.attempts[at].clone()).collect()
+        part.attempts.iter().map(|&index| self.attempts[index].clone()).collect()
     }
 
     /// Returns whether no operation is in flight, so that closing the connection would lose
@@ -146,27 +146,28 @@ impl Blocked {
     /// Returns the part and index of the next attempt. The first listed key with data must win, so
     /// all earlier keys must have been answered.
     fn next_attempt(&self) -> Option<(usize, usize)> {
-        let called = self.parts.iter().enumerate().filter_map(|(at, part)| match part.state {
-            PartState::Called(attempt) => Some((attempt, at)),
+        let woken = self.parts.iter().enumerate().filter_map(|(index, part)| match part.state {
+            PartState::Called(attempt) => Some((attempt, index)),
             _ => None,
         });
-        let (attempt, part) = called.min()?;
-        let is_open = |part: &Part| {
-            part.state == PartState::Asked && part.attempts.first().is_some_and(|&at| at < attempt)
+        let (attempt, part) = woken.min()?;
+        let is_unanswered = |part: &Part| {
+            part.state == PartState::Asked
+                && part.attempts.first().is_some_and(|&index| index < attempt)
         };
-        (!self.parts.iter().any(is_open)).then_some((part, attempt))
+        (!self.parts.iter().any(is_unanswered)).then_some((part, attempt))
     }
 
     fn register_parts(
         &mut self,
         queue: &mut ReplyQueue,
-        wish: Registration,
+        registration: Registration,
         requests: &mut Vec<Request>,
     ) {
         for part in &mut self.parts {
             part.ticket = queue.take_ticket();
         }
-        requests.extend(self.parts.iter().map(|part| self.request_to_wait(part, wish)));
+        requests.extend(self.parts.iter().map(|part| self.request_to_wait(part, registration)));
     }
 
     /// Sends each part a read about its attempts.
@@ -174,23 +175,24 @@ impl Blocked {
         &mut self,
         queue: &mut ReplyQueue,
         requests: &mut Vec<Request>,
-        question: impl Fn(Vec<Parsed>) -> Read,
+        make_read: impl Fn(Vec<Parsed>) -> Read,
     ) {
-        for at in 0..self.parts.len() {
-            let attempts = self.attempts_of(&self.parts[at]);
-            let part = &mut self.parts[at];
+        for index in 0..self.parts.len() {
+            let attempts = self.attempts_of(&self.parts[index]);
+            let part = &mut self.parts[index];
             (part.ticket, part.state) = (queue.take_ticket(), PartState::Asked);
-            let ask = Ask::Read(question(attempts));
+            let ask = Ask::Read(make_read(attempts));
             requests.push(Request { ticket: part.ticket, to: part.to, ask });
         }
     }
 
-    fn request_to_wait(&self, part: &Part, wish: Registration) -> Request {
-        let attempts = match wish {
+    fn request_to_wait(&self, part: &Part, registration: Registration) -> Request {
+        let attempts = match registration {
             Registration::Leave => Vec::new(),
             _ => self.attempts_of(part),
         };
-        let (client, since, is_new) = (self.client, self.since, wish == Registration::Begin);
+        let (client, since, is_new) =
+            (self.client, self.since, registration == Registration::Begin);
         let read = Read::Wait { client, since, is_new, attempts };
         Request { ticket: part.ticket, to: part.to, ask: Ask::Read(read) }
     }
@@ -199,8 +201,9 @@ impl Blocked {
         if let PendingOp::Beginning | PendingOp::LastLook = self.under_way {
             return;
         }
-        let waits = |part: &&Part| matches!(part.state, PartState::Asked | PartState::Waits);
-        let parts = self.parts.iter().filter(waits);
+        let is_registered =
+            |part: &&Part| matches!(part.state, PartState::Asked | PartState::Waits);
+        let parts = self.parts.iter().filter(is_registered);
         requests.extend(parts.map(|part| self.request_to_wait(part, Registration::Leave)));
     }
 
@@ -219,15 +222,15 @@ impl Blocked {
 /// Groups attempts by the target that owns their keys.
 fn parts(attempts: &[Parsed], routing: &RoutingTable) -> Vec<Part> {
     let mut parts: Vec<Part> = Vec::new();
-    for (place, attempt) in attempts.iter().enumerate() {
+    for (index, attempt) in attempts.iter().enumerate() {
         let to = match attempt.keys().first() {
             Some(key) if routing.is_sharded() => Target::Slot(Slot::of(key)),
             _ => Target::Group(FIRST_GROUP),
         };
         match parts.iter_mut().find(|part| part.to == to) {
-            Some(part) => part.attempts.push(place),
+            Some(part) => part.attempts.push(index),
             None => {
-                let attempts = vec![place];
+                let attempts = vec![index];
                 parts.push(Part { to, attempts, ticket: 0, state: PartState::Asked });
             }
         }
@@ -247,9 +250,9 @@ impl Connection {
         let first = slots.first().copied().unwrap_or_default();
         if slots.iter().all(|slot| *slot == first)
             && !is_asking
-            && let Some(elsewhere) = self.cluster.redirect(first, false, &routing, host)
+            && let Some(moved) = self.cluster.redirect(first, false, &routing, host)
         {
-            return Step::Reply(elsewhere);
+            return Step::Reply(moved);
         }
         let spans = || blocking.attempts.iter().any(|attempt| attempt.slot().is_none());
         if routing.is_sharded() && host.cross_slot() == CrossSlot::Refuse && spans() {
@@ -405,7 +408,9 @@ impl Connection {
             return self.on_txn_attempt_answer(blocked, ticket, answer, host, requests);
         }
         let reply = match blocked.under_way {
-            PendingOp::Attempt { part, ticket: own, scope, seq } if own == ticket => {
+            PendingOp::Attempt { part, ticket: attempt_ticket, scope, seq }
+                if attempt_ticket == ticket =>
+            {
                 self.end_request(scope, seq);
                 blocked.under_way = PendingOp::Nothing;
                 self.attempted(&mut blocked, part, answer, host, requests)
@@ -428,8 +433,8 @@ impl Connection {
     ) -> CommandState {
         let reply = match std::mem::replace(&mut blocked.under_way, PendingOp::Nothing) {
             PendingOp::Txn { part, first, txn } => {
-                let at = (first, ticket - first);
-                let state = self.on_txn_answer(txn, at, answer, host, requests);
+                let tickets = (first, ticket - first);
+                let state = self.on_txn_answer(txn, tickets, answer, host, requests);
                 self.on_txn_attempt_state(&mut blocked, (part, first), state, host, requests)
             }
             _ => None,
@@ -497,24 +502,25 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
-        let place = |at: i64| {
-            let at = usize::try_from(at).ok()?;
-            blocked.parts[part].attempts.get(at).copied()
+        let attempt_at = |index: i64| {
+            let index = usize::try_from(index).ok()?;
+            blocked.parts[part].attempts.get(index).copied()
         };
         blocked.parts[part].state = match answer {
-            Answer::Reply(Reply::Array(begun))
+            Answer::Reply(Reply::Array(results))
                 if matches!(blocked.under_way, PendingOp::Beginning) =>
             {
-                PartState::Begun(begun)
+                PartState::Begun(results)
             }
             Answer::Reply(Reply::Nil) => {
                 blocked.has_waited = true;
                 PartState::Waits
             }
-            Answer::Reply(Reply::Integer(at)) => PartState::Called(place(at)?),
+            Answer::Reply(Reply::Integer(index)) => PartState::Called(attempt_at(index)?),
             Answer::Reply(Reply::Array(counts)) => {
-                let has = |count: &Reply| !matches!(count, Reply::Integer(..1));
-                let first = counts.iter().position(has).and_then(|at| place(at as i64));
+                let has_data = |count: &Reply| !matches!(count, Reply::Integer(..1));
+                let first =
+                    counts.iter().position(has_data).and_then(|index| attempt_at(index as i64));
                 first.map_or(PartState::Empty, PartState::Called)
             }
             answer => return Some(into_reply(answer)),
@@ -574,15 +580,15 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
-        let mut found: Vec<(usize, Reply)> = Vec::new();
+        let mut replies: Vec<(usize, Reply)> = Vec::new();
         for part in &blocked.parts {
-            let PartState::Begun(begun) = &part.state else { return None };
-            found.extend(part.attempts.iter().copied().zip(begun.iter().cloned()));
+            let PartState::Begun(results) = &part.state else { return None };
+            replies.extend(part.attempts.iter().copied().zip(results.iter().cloned()));
         }
-        found.sort_by_key(|(attempt, _)| *attempt);
+        replies.sort_by_key(|(attempt, _)| *attempt);
         let mut attempts = Vec::new();
-        for (_, begun) in found {
-            match begun {
+        for (_, results) in replies {
+            match results {
                 Reply::Array(mut reply) => return reply.pop(),
                 Reply::Set(reads) => attempts.extend(reads.iter().filter_map(|read| match read {
                     Reply::Bulk(bytes) => Read::decode(bytes).ok().map(Parsed::Read),
@@ -609,8 +615,8 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> Option<Reply> {
-        let one = &blocked.attempts[attempt];
-        let command = blocked.whole.as_ref().unwrap_or(one).clone();
+        let single = &blocked.attempts[attempt];
+        let command = blocked.whole.as_ref().unwrap_or(single).clone();
         if command.slot().is_none() && host.routing_table().is_sharded() {
             let txn = Box::new(CrossGroupTxn::of_command(command));
             let first = self.queue.next_ticket();

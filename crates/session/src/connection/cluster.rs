@@ -102,27 +102,28 @@ impl ClusterState {
         routing: &RoutingTable,
         host: &dyn Host,
     ) -> Option<Reply> {
-        let is_told = match (host.redis_mode(), host.redirect()) {
+        let redirects = match (host.redis_mode(), host.redirect()) {
             (RedisMode::Standalone, _) | (_, Redirect::Never) => false,
             (_, Redirect::Always) => true,
             (RedisMode::Cluster, Redirect::Auto) => routing.is_sharded(),
             (RedisMode::Auto, Redirect::Auto) => self.is_cluster_aware && routing.is_sharded(),
         };
-        if !is_told {
+        if !redirects {
             return None;
         }
         // An unowned slot will get an owner, so the command waits here.
         let group = routing.owner(slot)?;
         let me = host.node_id();
-        let place = routing.groups.get(&group);
-        let serves =
-            is_read && self.is_readonly && place.is_some_and(|place| place.nodes.contains(&me));
+        let placement = routing.groups.get(&group);
+        let serves = is_read
+            && self.is_readonly
+            && placement.is_some_and(|placement| placement.nodes.contains(&me));
         // If the leader is unknown or unresponsive, the command waits here for the next one. Some
         // libraries fail when they are redirected to a dead node, or back and forth.
         let leader = routing.leader(group).filter(|leader| *leader != me && !serves)?;
         // Forward the command if the leader has no port of the kind that this client uses.
-        let may = |(node, is_alive): &&(_, bool)| *is_alive && self.port.is_there(node);
-        let (node, _) = routing.nodes.get(&leader).filter(may)?;
+        let is_reachable = |(node, is_alive): &&(_, bool)| *is_alive && self.port.is_there(node);
+        let (node, _) = routing.nodes.get(&leader).filter(is_reachable)?;
         if is_read {
             if self.redirected_reads.len() >= REDIRECTED_MAX {
                 self.redirected_reads.clear();
@@ -152,14 +153,15 @@ impl ClusterState {
     /// minimum over the groups that it has written to.
     pub(crate) fn guaranteed_replicas(&self, host: &dyn Host) -> usize {
         let routing = host.routing_table();
-        let Some(known) = &routing.configuration else { return host.replicas_in_quorum() };
-        let of = |group: &GroupId| routing.groups.get(group).map(|place| place.nodes.len() / 2);
-        let least = if self.written.is_empty() {
-            known.groups().filter_map(|(group, _)| of(&group)).min()
+        let Some(configuration) = &routing.configuration else { return host.replicas_in_quorum() };
+        let followers =
+            |group: &GroupId| routing.groups.get(group).map(|placement| placement.nodes.len() / 2);
+        let minimum = if self.written.is_empty() {
+            configuration.groups().filter_map(|(group, _)| followers(&group)).min()
         } else {
-            self.written.iter().filter_map(of).min()
+            self.written.iter().filter_map(followers).min()
         };
-        least.unwrap_or_else(|| host.replicas_in_quorum())
+        minimum.unwrap_or_else(|| host.replicas_in_quorum())
     }
 
     /// Returns whether this is a data connection of a cluster library.

@@ -53,9 +53,9 @@ impl Connection {
                         (CommandState::Reading(scope, None), to, Ask::Read(read))
                     }
                     Parsed::Write(write) => match self.sequence_write(&write, scope, to, host) {
-                        Ok(numbered) if Script::may_need_retry(&write, to) => {
-                            let script = Script { write, scope, seq: numbered.seq };
-                            (CommandState::Script(Box::new(script)), to, Ask::Write(numbered))
+                        Ok(request) if Script::may_need_retry(&write, to) => {
+                            let script = Script { write, scope, seq: request.seq };
+                            (CommandState::Script(Box::new(script)), to, Ask::Write(request))
                         }
                         Ok(write) => {
                             (CommandState::Writing(scope, write.seq), to, Ask::Write(write))
@@ -254,8 +254,8 @@ impl Connection {
                 self.in_flight.end_read(OrderScope::Wide);
                 CommandState::Ready(self.on_watch_reply(&keys, into_reply(answer)))
             }
-            CommandState::Users(waiting, scope, seq) => {
-                CommandState::Ready(self.on_users_answer(&waiting, (scope, seq), answer, host))
+            CommandState::Users(awaiting, scope, seq) => {
+                CommandState::Ready(self.on_users_answer(&awaiting, (scope, seq), answer, host))
             }
             CommandState::Txn(txn) => {
                 self.on_txn_answer(txn, (first, ticket - first), answer, host, requests)

@@ -34,8 +34,8 @@ impl Connection {
         let slot = command.slot();
         if let Some(slot) = slot.filter(|_| !is_asking && !is_of_system(&command)) {
             let is_read = matches!(command, Parsed::Read(_));
-            if let Some(elsewhere) = self.cluster.redirect(slot, is_read, &routing, host) {
-                return Step::Reply(elsewhere);
+            if let Some(moved) = self.cluster.redirect(slot, is_read, &routing, host) {
+                return Step::Reply(moved);
             }
         }
         if !routing.is_sharded() {
@@ -63,36 +63,35 @@ impl Connection {
             }
             return Step::Hold(HeldCommand::Data(command, Target::Slot(slot)));
         }
-        if let Some(home) = command.data().and_then(scripts::home) {
-            return Step::Hold(HeldCommand::Data(command, Target::Slot(home)));
+        if let Some(script_slot) = command.data().and_then(scripts::home) {
+            return Step::Hold(HeldCommand::Data(command, Target::Slot(script_slot)));
         }
         // The command spans slots. Prefer a snapshot read or a transaction, which are atomic, to
         // scatter-gather.
         if self.can_be_atomic(&command, &routing, host) {
             let snapshot = SnapshotRead::of_command(&command, &routing);
-            let is_cut = matches!(command.spread(), Spread::BySlot { .. });
+            let is_splittable = matches!(command.spread(), Spread::BySlot { .. });
             if let Some(snapshot) = snapshot {
                 return Step::Hold(HeldCommand::SnapshotRead(Box::new(snapshot)));
-            } else if is_cut {
+            } else if is_splittable {
                 return Step::Hold(HeldCommand::Txn(Box::new(CrossGroupTxn::of_command(command))));
             }
         }
-        let only = self.cluster.visible_node(host);
+        let node = self.cluster.visible_node(host);
         let (database, command) = command.of_database();
         let parts = match command.clone() {
             // A keyless command with a constant reply, such as `OBJECT HELP`.
             Parsed::Read(Read::Answer(reply)) => return Step::Reply(reply),
             command => ScatterGather::by_slot(&command)
-                .or_else(|| ScatterGather::of_everything(&command, &routing, only)),
+                .or_else(|| ScatterGather::of_everything(&command, &routing, node)),
         };
         match parts.map(|parts| parts.in_database(database)) {
             Some(parts) => {
                 if parts.is_write() {
                     self.cluster.record_writes(
-                        routing
-                            .configuration
-                            .iter()
-                            .flat_map(|known| known.groups().map(|(group, _)| group)),
+                        routing.configuration.iter().flat_map(|configuration| {
+                            configuration.groups().map(|(group, _)| group)
+                        }),
                     );
                 }
                 Step::Hold(HeldCommand::ScatterGather(Box::new(parts)))
@@ -142,9 +141,9 @@ impl Connection {
         let slot = slots.first().copied().filter(|_| !spans);
         if let Some(slot) = slot.filter(|_| !is_asking) {
             let is_read = commands.iter().all(|command| matches!(command, Parsed::Read(_)));
-            if let Some(elsewhere) = self.cluster.redirect(slot, is_read, &routing, host) {
+            if let Some(moved) = self.cluster.redirect(slot, is_read, &routing, host) {
                 self.multi.unwatch();
-                return Step::Reply(elsewhere);
+                return Step::Reply(moved);
             }
         }
         let is_answered = |command| matches!(command, &Parsed::Read(Read::Answer(_)));
@@ -184,14 +183,14 @@ impl Connection {
         let is_asking = self.cluster.take_asking();
         let mut slots = keys.iter().map(|key| Slot::of(key));
         let first = slots.next().unwrap_or_default();
-        let is_one = slots.all(|slot| slot == first);
-        if is_one
+        let is_single_slot = slots.all(|slot| slot == first);
+        if is_single_slot
             && !is_asking
-            && let Some(elsewhere) = self.cluster.redirect(first, false, &routing, host)
+            && let Some(moved) = self.cluster.redirect(first, false, &routing, host)
         {
-            return Step::Reply(elsewhere);
+            return Step::Reply(moved);
         }
-        let to = match (routing.is_sharded(), is_one) {
+        let to = match (routing.is_sharded(), is_single_slot) {
             (false, _) => Target::Group(FIRST_GROUP),
             (true, true) => Target::Slot(first),
             (true, false) if host.cross_slot() == CrossSlot::Refuse => {

@@ -225,12 +225,12 @@ impl Client {
     }
 
     /// Sends a space-separated command. Returns `false` if the connection accepts none now.
-    fn send(&mut self, words: &str) -> bool {
+    fn send(&mut self, line: &str) -> bool {
         if !self.connection.accepts() {
             return false;
         }
         let args: Vec<Bytes> =
-            words.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
+            line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         self.connection.command(&args, &self.host, &mut self.requests);
         true
     }
@@ -248,20 +248,21 @@ impl Client {
     }
 
     fn writes(&mut self) -> Vec<WriteRequest> {
-        let asks = self.requests.drain(..).filter_map(|request| match request.ask {
+        let proposals = self.requests.drain(..).filter_map(|request| match request.ask {
             Ask::Write(write) => Some(write.proposal),
             Ask::Read(_) => None,
         });
-        asks.map(|bytes| match Proposal::decode(&bytes).expect("well-formed").body {
-            Body::Write(write) => write,
-            other => panic!("no client sends {other:?}"),
-        })
-        .collect()
+        proposals
+            .map(|bytes| match Proposal::decode(&bytes).expect("well-formed").body {
+                Body::Write(write) => write,
+                other => panic!("no client sends {other:?}"),
+            })
+            .collect()
     }
 }
 
 #[test]
-fn replies_leave_in_the_order_of_the_commands() {
+fn replies_are_in_command_order() {
     let mut client = Client::new();
     client.send("GET a");
     client.send("PING");
@@ -274,7 +275,7 @@ fn replies_leave_in_the_order_of_the_commands() {
 }
 
 #[test]
-fn pipelined_writes_on_a_key_name_their_predecessor() {
+fn pipelined_writes_link_to_predecessor() {
     let mut client = Client::new();
     client.send("SET k 1");
     client.send("SET k 2");
@@ -288,7 +289,7 @@ fn pipelined_writes_on_a_key_name_their_predecessor() {
 }
 
 #[test]
-fn low_rises_with_the_answers() {
+fn low_water_mark_rises_with_answers() {
     let mut client = Client::new();
     client.send("SET k 1");
     client.answer(0, Reply::Ok);
@@ -299,7 +300,7 @@ fn low_rises_with_the_answers() {
 }
 
 #[test]
-fn a_second_answer_changes_nothing() {
+fn duplicate_answer_is_ignored() {
     let mut client = Client::new();
     client.send("GET a");
     client.send("GET b");
@@ -312,7 +313,7 @@ fn a_second_answer_changes_nothing() {
 }
 
 #[test]
-fn a_transaction_is_one_write_with_what_it_watched() {
+fn exec_is_one_write_with_watched_versions() {
     let mut client = Client::new();
     client.send("WATCH k");
     assert!(!client.send("MULTI"), "later commands wait for a WATCH");
@@ -345,7 +346,7 @@ fn a_transaction_is_one_write_with_what_it_watched() {
 }
 
 #[test]
-fn an_empty_transaction_needs_nobody() {
+fn empty_exec_sends_no_request() {
     let mut client = Client::new();
     client.send("MULTI");
     client.send("EXEC");
@@ -354,7 +355,7 @@ fn an_empty_transaction_needs_nobody() {
 }
 
 #[test]
-fn nothing_but_auth_before_the_password() {
+fn commands_require_authentication() {
     let mut client = Client::with(FakeHost { password: Some(b"secret"), ..FakeHost::default() });
     client.send("GET k");
     client.send("AUTH wrong");
@@ -368,7 +369,7 @@ fn nothing_but_auth_before_the_password() {
 }
 
 #[test]
-fn hello_changes_the_protocol_of_what_follows() {
+fn hello_switches_protocol_of_later_replies() {
     let mut client = Client::new();
     client.send("GET k");
     client.send("HELLO 3 SETNAME me");
@@ -382,7 +383,7 @@ fn hello_changes_the_protocol_of_what_follows() {
 }
 
 #[test]
-fn client_reply_off_and_skip_write_nothing() {
+fn client_reply_suppresses_replies() {
     let mut client = Client::new();
     client.send("CLIENT REPLY SKIP");
     client.send("PING");
@@ -396,7 +397,7 @@ fn client_reply_off_and_skip_write_nothing() {
 }
 
 #[test]
-fn wait_is_answered_after_everything_before_it() {
+fn wait_follows_earlier_commands() {
     let mut client = Client::new();
     client.send("SET k 1");
     client.send("WAIT 2 0");
@@ -406,7 +407,7 @@ fn wait_is_answered_after_everything_before_it() {
 }
 
 #[test]
-fn a_write_that_is_too_large_names_the_limit() {
+fn oversized_write_is_rejected() {
     let mut client = Client::with_entry_bytes(100);
     client.send(&format!("SET k {}", "v".repeat(200)));
     assert!(client.requests.is_empty());
@@ -426,7 +427,7 @@ fn window(client: &mut Client, bytes: usize) -> usize {
 }
 
 #[test]
-fn a_client_that_asks_for_large_values_has_few_requests_under_way() {
+fn large_replies_shrink_the_pipeline() {
     let mut client = Client::new();
     assert_eq!(window(&mut client, 1 << 20), 64, "initial estimate");
     assert_eq!(window(&mut client, 1 << 20), 31);
@@ -437,7 +438,7 @@ fn a_client_that_asks_for_large_values_has_few_requests_under_way() {
 }
 
 #[test]
-fn a_select_in_a_transaction_without_effect_has_none_either() {
+fn aborted_exec_rolls_back_select() {
     for (reply, database) in [(Reply::NilArray, 0), (Reply::Array(vec![Reply::Ok, Reply::Nil]), 5)]
     {
         let mut client = Client::new();

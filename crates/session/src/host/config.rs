@@ -59,7 +59,7 @@ impl Redirect {
 
     /// Parses a name.
     pub fn named(name: &str) -> Option<Self> {
-        [Self::Auto, Self::Always, Self::Never].into_iter().find(|one| one.name() == name)
+        [Self::Auto, Self::Always, Self::Never].into_iter().find(|policy| policy.name() == name)
     }
 }
 
@@ -84,7 +84,7 @@ impl CrossSlot {
 
     /// Parses a name.
     pub fn named(name: &str) -> Option<Self> {
-        [Self::Allow, Self::Refuse].into_iter().find(|one| one.name() == name)
+        [Self::Allow, Self::Refuse].into_iter().find(|policy| policy.name() == name)
     }
 }
 

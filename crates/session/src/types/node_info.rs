@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cluster_ports_survive_a_relay_by_an_older_node_but_not_a_restart() {
+    fn cluster_ports_survive_relay_but_not_restart() {
         let known = NodeInfo { resp_cluster: "a:7161".into(), ..NodeInfo::default() };
         let mut relayed = NodeInfo::default();
         relayed.keep_omitted(&known);

@@ -92,7 +92,7 @@ impl ClientState {
             while let Some((option, tail)) = rest.split_first() {
                 match (to_lowercase(option).as_str(), tail) {
                     ("auth", [user, password, tail @ ..]) => {
-                        let is_right = match host.authenticate(user, password) {
+                        let is_valid = match host.authenticate(user, password) {
                             _ if user != users::DEFAULT => {
                                 self.log_in(user, password, context, host)
                             }
@@ -102,15 +102,15 @@ impl ClientState {
                             }
                             Some(false) => false,
                         };
-                        if !is_right {
+                        if !is_valid {
                             return wrong_password();
                         }
                         authenticated = true;
                         rest = tail;
                     }
-                    ("setname", [given, tail @ ..]) => {
-                        match attribute(given) {
-                            Some(given) => name = Some(given),
+                    ("setname", [value, tail @ ..]) => {
+                        match attribute(value) {
+                            Some(value) => name = Some(value),
                             None => return bad_name(),
                         }
                         rest = tail;
@@ -168,9 +168,9 @@ impl ClientState {
     /// Sets the connection's user. `None` means `default`.
     pub(super) fn set_user(&mut self, user: Option<Arc<User>>, host: &dyn Host) {
         let name = user.as_ref().map(|user| to_text(&user.name)).unwrap_or_default();
-        let is_other = name != self.description.user;
+        let is_changed = name != self.description.user;
         self.login = user.map(|user| Login { user, version: None });
-        if is_other {
+        if is_changed {
             self.description.user = name;
             self.publish_description(host);
         }
@@ -210,7 +210,7 @@ impl ClientState {
         host: &dyn Host,
     ) -> Reply {
         let user = Bytes::copy_from_slice(self.user_name());
-        let object = |place: usize| args.get(place).cloned().unwrap_or_default();
+        let object = |index: usize| args.get(index).cloned().unwrap_or_default();
         let (reason, object, line) = match denied {
             Denied::Command => {
                 let name = entry.name;
@@ -224,8 +224,8 @@ impl ClientState {
                 );
                 return error(&line);
             }
-            Denied::Key(place) => ("key", object(place), no_access("keys")),
-            Denied::Channel(place) => ("channel", object(place), no_access("channels")),
+            Denied::Key(index) => ("key", object(index), no_access("keys")),
+            Denied::Channel(index) => ("channel", object(index), no_access("channels")),
         };
         self.log_denial((reason, object, user), context, host);
         error(&line)

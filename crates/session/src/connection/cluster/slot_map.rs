@@ -73,7 +73,7 @@ pub(crate) fn encoded(
     (me, port): (NodeId, Port),
     protocol: Protocol,
 ) -> Bytes {
-    let fresh = || {
+    let encode_map = || {
         let mut bytes = BytesMut::new();
         encode::reply(&reply(map, routing, (me, port)), protocol, &mut bytes);
         bytes.freeze()
@@ -84,8 +84,8 @@ pub(crate) fn encoded(
         SlotMapKind::Nodes => 4,
     };
     let kind = if port == Port::Tls { kind + 6 } else { kind };
-    let place = routing.encoded.0.get(kind + usize::from(protocol == Protocol::Resp3));
-    place.map_or_else(fresh, |kept| kept.get_or_init(fresh).clone())
+    let cell = routing.encoded.0.get(kind + usize::from(protocol == Protocol::Resp3));
+    cell.map_or_else(encode_map, |cached| cached.get_or_init(encode_map).clone())
 }
 
 pub(crate) fn reply(map: SlotMapKind, routing: &RoutingTable, (me, port): (NodeId, Port)) -> Reply {
@@ -116,22 +116,23 @@ fn runs(routing: &RoutingTable) -> Vec<(Slot, Slot, GroupId)> {
             let last = Slot::new(SLOTS - 1).unwrap_or_default();
             vec![(Slot::default(), last, FIRST_GROUP)]
         }
-        Some(known) => {
-            known.runs().filter_map(|(first, last, owner)| Some((first, last, owner?))).collect()
-        }
+        Some(configuration) => configuration
+            .runs()
+            .filter_map(|(first, last, owner)| Some((first, last, owner?)))
+            .collect(),
     }
 }
 
 /// Returns a group's known nodes, leader first. Dead nodes are omitted unless all are dead. If none
 /// has a port of this kind, other nodes stand in, since any node serves any slot.
 fn nodes_of(routing: &RoutingTable, group: GroupId, port: Port) -> Vec<&NodeInfo> {
-    let place = routing.groups.get(&group);
-    let mut ids = place.map(|place| place.nodes.clone()).unwrap_or_default();
+    let placement = routing.groups.get(&group);
+    let mut ids = placement.map(|placement| placement.nodes.clone()).unwrap_or_default();
     if ids.is_empty() {
-        let wanted = routing.configuration.as_ref().and_then(|known| known.group(group));
-        ids = wanted.map(|entry| entry.nodes.clone()).unwrap_or_default();
+        let desired = routing.configuration.as_ref().and_then(|known| known.group(group));
+        ids = desired.map(|entry| entry.nodes.clone()).unwrap_or_default();
     }
-    if let Some(leader) = place.and_then(|place| place.leader) {
+    if let Some(leader) = placement.and_then(|placement| placement.leader) {
         ids.retain(|id| *id != leader);
         ids.insert(0, leader);
     }
@@ -160,25 +161,25 @@ fn slots(routing: &RoutingTable, port: Port) -> Reply {
     let leads = |node: NodeId| {
         runs.iter().any(|(_, _, nodes)| nodes.first().is_some_and(|first| first.id == node))
     };
-    let mut shown: Vec<NodeId> = Vec::new();
+    let mut masters: Vec<NodeId> = Vec::new();
     let (mut heads, mut rest) = (Vec::new(), Vec::new());
     for (first, last, nodes) in &runs {
         let Some((master, replicas)) = nodes.split_first() else { continue };
-        if shown.contains(&master.id) {
+        if masters.contains(&master.id) {
             rest.push(range(*first, *last, nodes, port));
             continue;
         }
-        let may_be = |info: &NodeInfo| shown.contains(&info.id) || !leads(info.id);
-        let mut fitting = vec![*master];
-        fitting.extend(replicas.iter().filter(|info| may_be(info)));
+        let may_list = |info: &NodeInfo| masters.contains(&info.id) || !leads(info.id);
+        let mut listed = vec![*master];
+        listed.extend(replicas.iter().filter(|info| may_list(info)));
         match Slot::new(first.get() + 1).filter(|next| next <= last) {
-            Some(next) if fitting.len() < nodes.len() => {
-                heads.push(range(*first, *first, &fitting, port));
+            Some(next) if listed.len() < nodes.len() => {
+                heads.push(range(*first, *first, &listed, port));
                 rest.push(range(next, *last, nodes, port));
             }
-            _ => heads.push(range(*first, *last, &fitting, port)),
+            _ => heads.push(range(*first, *last, &listed, port)),
         }
-        shown.push(master.id);
+        masters.push(master.id);
     }
     heads.append(&mut rest);
     if heads.is_empty() {
@@ -207,7 +208,7 @@ fn shards(routing: &RoutingTable, port: Port) -> Reply {
     let runs = runs(routing);
     let mut groups: Vec<GroupId> = match &routing.configuration {
         None => vec![FIRST_GROUP],
-        Some(known) => known.groups().map(|(id, _)| id).collect(),
+        Some(configuration) => configuration.groups().map(|(id, _)| id).collect(),
     };
     groups.sort_unstable();
     let shards = groups.into_iter().map(|group| {
@@ -297,8 +298,8 @@ pub(crate) fn replicas(routing: &RoutingTable, name: &[u8], port: Port) -> Reply
         let name = String::from_utf8_lossy(name);
         return Reply::Error(format!("ERR Unknown node {name}").into());
     };
-    let led = routing.groups.values().filter(|place| place.leader == Some(master.id));
-    let mut ids: Vec<NodeId> = led.flat_map(|place| place.nodes.iter().copied()).collect();
+    let led = routing.groups.values().filter(|placement| placement.leader == Some(master.id));
+    let mut ids: Vec<NodeId> = led.flat_map(|placement| placement.nodes.iter().copied()).collect();
     ids.sort_unstable();
     ids.dedup();
     let others = ids.iter().filter(|id| **id != master.id).filter_map(|id| routing.nodes.get(id));
@@ -312,13 +313,13 @@ pub(crate) fn replicas(routing: &RoutingTable, name: &[u8], port: Port) -> Reply
 
 /// Builds the `CLUSTER LINKS` reply from the live peers.
 pub(crate) fn links(routing: &RoutingTable, me: NodeId) -> Reply {
-    let heard = routing.nodes.values().filter(|(info, alive)| *alive && info.id != me);
-    let links = heard.flat_map(|(info, _)| ["to", "from"].map(|way| (way, info)));
-    let links = links.map(|(way, info)| {
+    let peers = routing.nodes.values().filter(|(info, alive)| *alive && info.id != me);
+    let links = peers.flat_map(|(info, _)| ["to", "from"].map(|direction| (direction, info)));
+    let links = links.map(|(direction, info)| {
         Reply::Map(vec![
-            (bulk("direction"), bulk(way)),
+            (bulk("direction"), bulk(direction)),
             (bulk("node"), bulk(&node_name(info))),
-            (bulk("events"), bulk(if way == "to" { "w" } else { "r" })),
+            (bulk("events"), bulk(if direction == "to" { "w" } else { "r" })),
         ])
     });
     Reply::Array(links.collect())

@@ -60,15 +60,15 @@ impl QueuedRequests {
             return Ok(Verdict::default());
         }
         let mut denied = BTreeMap::new();
-        for (place, args) in self.into_requests().enumerate() {
+        for (index, args) in self.into_requests().enumerate() {
             let entry = table::resolve(&args)?;
-            let Err(why) = user.check(entry, &args) else { continue };
-            let refusal = client.deny(why, entry, &args, AclContext::Multi, host);
+            let Err(denial) = user.check(entry, &args) else { continue };
+            let refusal = client.deny(denial, entry, &args, AclContext::Multi, host);
             // The commands after a `SELECT` were parsed for its database.
             if entry.name == "select" {
                 return Err(refusal);
             }
-            denied.insert(place, why);
+            denied.insert(index, denial);
         }
         Ok(Verdict { user: Some(Arc::clone(user)), denied })
     }
@@ -91,8 +91,8 @@ pub(crate) struct Verdict {
 }
 
 impl Verdict {
-    pub(crate) fn denies(&self, place: usize) -> bool {
-        self.denied.contains_key(&place)
+    pub(crate) fn denies(&self, index: usize) -> bool {
+        self.denied.contains_key(&index)
     }
 
     /// Replaces denied commands by their errors, and attaches the current rules to scripts. Fails
@@ -101,8 +101,8 @@ impl Verdict {
     pub(crate) fn enforce(&self, commands: &mut [Parsed], entry_bytes: usize) -> Result<(), Reply> {
         let Some(user) = &self.user else { return Ok(()) };
         let (mut bytes, mut encoded) = (0, Vec::new());
-        for (place, command) in commands.iter_mut().enumerate() {
-            *command = match self.denied.get(&place) {
+        for (index, command) in commands.iter_mut().enumerate() {
+            *command = match self.denied.get(&index) {
                 Some(denied) => Parsed::Read(Read::Answer(no_longer_allowed(*denied))),
                 None => users::by(user, command.clone()),
             };

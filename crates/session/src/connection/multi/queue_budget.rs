@@ -39,8 +39,8 @@ pub(crate) struct Reservation {
 }
 
 impl Reservation {
-    pub(crate) fn new(of: QueueBudget) -> Self {
-        Self { of, bytes: 0 }
+    pub(crate) fn new(budget: QueueBudget) -> Self {
+        Self { of: budget, bytes: 0 }
     }
 
     /// Returns the limit of the whole budget, in bytes.
@@ -55,11 +55,11 @@ impl Reservation {
     /// Resizes the reservation to `bytes`. Returns `false`, and changes nothing, if that exceeds
     /// the budget.
     pub(crate) fn set(&mut self, bytes: usize) -> bool {
-        if let Some(more) = bytes.checked_sub(self.bytes) {
+        if let Some(growth) = bytes.checked_sub(self.bytes) {
             let budget = &*self.of.0;
-            let before = budget.used.fetch_add(more, Ordering::Relaxed);
-            if more > 0 && before.saturating_add(more) > budget.max {
-                budget.used.fetch_sub(more, Ordering::Relaxed);
+            let before = budget.used.fetch_add(growth, Ordering::Relaxed);
+            if growth > 0 && before.saturating_add(growth) > budget.max {
+                budget.used.fetch_sub(growth, Ordering::Relaxed);
                 return false;
             }
         } else {
@@ -81,15 +81,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_bounded_together_and_given_back() {
+    fn reservations_share_the_limit_and_are_released() {
         let budget = QueueBudget::new(100);
-        let (mut one, mut two) =
-            (Reservation::new(budget.clone()), Reservation::new(budget.clone()));
-        assert!(one.set(60) && two.set(40));
-        assert!(!two.set(41));
+        let (mut a, mut b) = (Reservation::new(budget.clone()), Reservation::new(budget.clone()));
+        assert!(a.set(60) && b.set(40));
+        assert!(!b.set(41));
         assert_eq!(budget.used(), 100);
-        assert!(one.set(10) && two.set(90));
-        drop(two);
+        assert!(a.set(10) && b.set(90));
+        drop(b);
         assert_eq!(budget.used(), 10);
     }
 }

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_on_a_slot_name_their_predecessor() {
+    fn writes_on_a_slot_link_to_predecessor() {
         let mut in_flight = InFlight::default();
         assert_eq!(in_flight.begin_write(slot(1), Seq(1)), None);
         assert_eq!(in_flight.begin_write(slot(2), Seq(2)), None);
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_and_a_write_on_one_slot_wait_for_each_other() {
+    fn read_and_write_on_a_slot_conflict() {
         let mut in_flight = InFlight::default();
         in_flight.begin_write(slot(1), Seq(1));
         assert!(!in_flight.may_read(slot(1)));
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_on_any_slots_of_one_group_follow_each_other() {
+    fn chained_writes_are_pipelined() {
         let mut in_flight = InFlight::default();
         in_flight.begin_write(slot(1), Seq(1));
         assert!(!in_flight.may_write(OrderScope::Chain), "the chain has one beginning");

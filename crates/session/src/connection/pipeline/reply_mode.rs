@@ -20,7 +20,10 @@ pub(crate) enum ReplySwitch {
 impl ReplySwitch {
     pub(crate) fn from_name(word: &[u8]) -> Option<Self> {
         let words = [(&b"on"[..], Self::On), (b"off", Self::Off), (b"skip", Self::Skip)];
-        words.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name)).map(|(_, one)| one)
+        words
+            .into_iter()
+            .find(|(name, _)| word.eq_ignore_ascii_case(name))
+            .map(|(_, switch)| switch)
     }
 
     /// Parses a `CLIENT REPLY` command. Returns `None` for any other command.
@@ -56,8 +59,8 @@ impl ReplyMode {
     }
 
     /// Defers a `CLIENT REPLY` until its `EXEC` is answered.
-    pub(crate) fn defer_switch(&mut self, place: usize, switch: ReplySwitch) {
-        self.switches.push((place, switch));
+    pub(crate) fn defer_switch(&mut self, index: usize, switch: ReplySwitch) {
+        self.switches.push((index, switch));
     }
 
     /// Returns whether an `EXEC` that contains `CLIENT REPLY` is unanswered.
@@ -92,8 +95,8 @@ impl ReplyMode {
                 if !self.is_silent() {
                     Encoder::new(out, protocol).array(replies.len());
                 }
-                for (place, reply) in replies.iter().enumerate() {
-                    let switch = switches.next_if(|(at, _)| *at == place);
+                for (index, reply) in replies.iter().enumerate() {
+                    let switch = switches.next_if(|(position, _)| *position == index);
                     let has_reply = switch.is_none_or(|(_, switch)| self.switch(switch));
                     if has_reply && !self.is_silent() {
                         encode::reply(reply, protocol, out);

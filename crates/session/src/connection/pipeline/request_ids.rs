@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_low_mark_passes_only_what_is_answered() {
+    fn low_water_mark_passes_only_completed_writes() {
         let mut sequence = Sequence::default();
         let (a, b, c) = (sequence.next(), sequence.next(), sequence.next());
         assert_eq!(sequence.low(), a);

@@ -87,18 +87,18 @@ impl Subscriber {
                 }
             }
             Heard::Changed { keys, is_redirected } => {
-                let can_hear = match protocol {
+                let can_receive = match protocol {
                     Protocol::Resp2 => *is_redirected && !self.is_empty(),
                     Protocol::Resp3 => true,
                 };
-                if can_hear {
+                if can_receive {
                     write_changed(&mut out, keys.as_deref(), protocol);
                 }
             }
-            Heard::Unheard(lost) if protocol == Protocol::Resp3 => {
+            Heard::Unheard(target) if protocol == Protocol::Resp3 => {
                 out.push(2);
                 out.bulk(b"tracking-redir-broken");
-                out.integer(lost.cast_signed());
+                out.integer(target.cast_signed());
             }
             Heard::Unheard(_) => {}
         }

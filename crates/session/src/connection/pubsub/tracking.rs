@@ -51,8 +51,8 @@ impl ClientTracking {
         host: &dyn Host,
     ) -> Reply {
         let change =
-            TrackingArgs::parse(options, host).and_then(|asked| match &*to_lowercase(switch) {
-                "on" => self.enable(asked, client, host),
+            TrackingArgs::parse(options, host).and_then(|args| match &*to_lowercase(switch) {
+                "on" => self.enable(args, client, host),
                 "off" => {
                     self.disable(client, host);
                     Ok(())
@@ -64,42 +64,43 @@ impl ClientTracking {
 
     fn enable(
         &mut self,
-        asked: TrackingArgs,
+        args: TrackingArgs,
         client: &mut ClientState,
         host: &dyn Host,
     ) -> Result<(), String> {
-        let TrackingArgs { is_broadcast, named, others, .. } = asked;
-        let before = self.options.as_ref();
-        let wrong = if !is_broadcast && !asked.prefixes.is_empty() {
+        let TrackingArgs { is_broadcast, named: opt_in, others: opt_out, .. } = args;
+        let current = self.options.as_ref();
+        let conflict = if !is_broadcast && !args.prefixes.is_empty() {
             "PREFIX option requires BCAST mode to be enabled"
-        } else if before.is_some_and(|before| before.prefixes.is_some() != is_broadcast) {
+        } else if current.is_some_and(|current| current.prefixes.is_some() != is_broadcast) {
             "You can't switch BCAST mode on/off before disabling tracking for this client, and then \
              re-enabling it with a different mode."
-        } else if is_broadcast && (named || others) {
+        } else if is_broadcast && (opt_in || opt_out) {
             "OPTIN and OPTOUT are not compatible with BCAST"
-        } else if named && others {
+        } else if opt_in && opt_out {
             "You can't specify both OPTIN mode and OPTOUT mode"
-        } else if named && self.choice == Choice::Others || others && self.choice == Choice::Named {
+        } else if opt_in && self.choice == Choice::Others || opt_out && self.choice == Choice::Named
+        {
             "You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then \
              re-enabling it with a different mode."
         } else {
             ""
         };
-        if !wrong.is_empty() {
-            return Err(format!("ERR {wrong}"));
+        if !conflict.is_empty() {
+            return Err(format!("ERR {conflict}"));
         }
-        let known = before.and_then(|before| before.prefixes.clone()).unwrap_or_default();
-        let prefixes = is_broadcast.then(|| joined(known, asked.prefixes)).transpose()?;
+        let existing = current.and_then(|current| current.prefixes.clone()).unwrap_or_default();
+        let prefixes = is_broadcast.then(|| joined(existing, args.prefixes)).transpose()?;
         let options =
-            TrackingOptions { redirect: asked.redirect, prefixes, skips_own: asked.skips_own };
-        host.with_tracking(&mut |all| {
-            all.begin(client.id(), options.clone());
+            TrackingOptions { redirect: args.redirect, prefixes, skips_own: args.skips_own };
+        host.with_tracking(&mut |table| {
+            table.begin(client.id(), options.clone());
             Vec::new()
         });
         client.description_mut().tracking = Some((options.redirect, is_broadcast));
         client.publish_description(host);
         self.options = Some(options);
-        self.choice = match (named, others) {
+        self.choice = match (opt_in, opt_out) {
             (true, _) => Choice::Named,
             (_, true) => Choice::Others,
             _ => Choice::All,
@@ -112,15 +113,15 @@ impl ClientTracking {
             *self = Self::default();
             client.description_mut().tracking = None;
             client.publish_description(host);
-            host.with_tracking(&mut |all| {
-                all.end(client.id());
+            host.with_tracking(&mut |table| {
+                table.end(client.id());
                 Vec::new()
             });
         }
     }
 
     /// Executes `CLIENT CACHING`.
-    pub(crate) fn set_caching(&mut self, answer: &[u8]) -> Reply {
+    pub(crate) fn set_caching(&mut self, value: &[u8]) -> Reply {
         let Self { options, choice, is_exception, .. } = self;
         if options.is_none() {
             return error(
@@ -128,7 +129,7 @@ impl ClientTracking {
                  OPTIN or OPTOUT mode enabled",
             );
         }
-        match &*to_lowercase(answer) {
+        match &*to_lowercase(value) {
             "yes" if *choice == Choice::Named => *is_exception = true,
             "no" if *choice == Choice::Others => *is_exception = true,
             "yes" => {
@@ -156,8 +157,8 @@ impl ClientTracking {
     pub(crate) fn info(&self, connection: u64, host: &dyn PubSub) -> Reply {
         let Self { options, choice, is_exception, .. } = self;
         let mut is_broken = false;
-        host.with_tracking(&mut |all| {
-            is_broken = all.is_broken(connection);
+        host.with_tracking(&mut |table| {
+            is_broken = table.is_broken(connection);
             Vec::new()
         });
         let prefixes = options.as_ref().and_then(|options| options.prefixes.clone());
@@ -187,12 +188,12 @@ impl ClientTracking {
         let Self { options: Some(options), choice, is_exception, keys } = self else {
             return;
         };
-        let keeps = match choice {
+        let caches = match choice {
             Choice::All => true,
             Choice::Named => *is_exception,
             Choice::Others => !*is_exception,
         };
-        if !keeps || options.prefixes.is_some() {
+        if !caches || options.prefixes.is_some() {
             return;
         }
         for command in commands {
@@ -208,8 +209,10 @@ impl ClientTracking {
         let keys = self.keys.iter().filter(|key| host.observes_key(key));
         let keys: Vec<&Bytes> = keys.collect();
         if !keys.is_empty() {
-            let note = |key: &&Bytes, all: &mut Tracking| all.note(connection, key, ticket);
-            host.with_tracking(&mut |all| keys.iter().flat_map(|key| note(key, all)).collect());
+            let track = |key: &&Bytes, table: &mut Tracking| table.note(connection, key, ticket);
+            host.with_tracking(&mut |table| {
+                keys.iter().flat_map(|key| track(key, table)).collect()
+            });
         }
     }
 
@@ -230,7 +233,7 @@ impl ClientTracking {
 /// issued.
 pub(crate) fn invalidate_if_stale(item: &QueueItem, connection: u64, host: &dyn PubSub) {
     if !item.tracked_keys.is_empty() {
-        host.with_tracking(&mut |all| all.gone(connection, &item.tracked_keys, item.ticket));
+        host.with_tracking(&mut |table| table.gone(connection, &item.tracked_keys, item.ticket));
     }
 }
 
@@ -261,61 +264,62 @@ struct TrackingArgs {
 
 impl TrackingArgs {
     fn parse(options: &[Bytes], host: &dyn Host) -> Result<Self, String> {
-        let mut asked = Self::default();
+        let mut args = Self::default();
         let mut rest = options.iter();
         while let Some(option) = rest.next() {
             match &*to_lowercase(option) {
-                "bcast" => asked.is_broadcast = true,
-                "optin" => asked.named = true,
-                "optout" => asked.others = true,
-                "noloop" => asked.skips_own = true,
+                "bcast" => args.is_broadcast = true,
+                "optin" => args.named = true,
+                "optout" => args.others = true,
+                "noloop" => args.skips_own = true,
                 "prefix" if !rest.as_slice().is_empty() => {
-                    asked.prefixes.extend(rest.next().map(|one| Bytes::copy_from_slice(one)));
+                    args.prefixes.extend(rest.next().map(|prefix| Bytes::copy_from_slice(prefix)));
                 }
                 "redirect" if !rest.as_slice().is_empty() => {
-                    if asked.redirect != 0 {
+                    if args.redirect != 0 {
                         return Err(
                             "ERR A client can only redirect to a single other client".into()
                         );
                     }
                     let id = rest.next().and_then(|id| parse_integer(id));
                     let id = id.ok_or("ERR value is not an integer or out of range")?;
-                    asked.redirect = id.cast_unsigned();
-                    if id <= 0 || host.client_list(&[asked.redirect], None).is_empty() {
+                    args.redirect = id.cast_unsigned();
+                    if id <= 0 || host.client_list(&[args.redirect], None).is_empty() {
                         return Err("ERR The client ID you want redirect to does not exist".into());
                     }
                 }
                 _ => return Err("ERR syntax error".to_owned()),
             }
         }
-        Ok(asked)
+        Ok(args)
     }
 }
 
 /// Adds `new` to the known prefixes. Fails if any two overlap.
-fn joined(mut known: BTreeSet<Bytes>, new: Vec<Bytes>) -> Result<BTreeSet<Bytes>, String> {
-    let overlap = |one: &Bytes, other: &Bytes| one.starts_with(other) || other.starts_with(one);
-    let wrong = |one: &Bytes, what: &str, other: &Bytes| {
+fn joined(mut existing: BTreeSet<Bytes>, new: Vec<Bytes>) -> Result<BTreeSet<Bytes>, String> {
+    let overlap =
+        |prefix: &Bytes, other: &Bytes| prefix.starts_with(other) || other.starts_with(prefix);
+    let conflict = |prefix: &Bytes, kind: &str, other: &Bytes| {
         format!(
-            "ERR Prefix '{}' overlaps with {what} prefix '{}'. Prefixes for a single client must not \
+            "ERR Prefix '{}' overlaps with {kind} prefix '{}'. Prefixes for a single client must not \
              overlap.",
-            to_text(one),
+            to_text(prefix),
             to_text(other)
         )
     };
-    for (place, one) in new.iter().enumerate() {
-        if let Some(other) = known.iter().find(|other| overlap(one, other)) {
-            return Err(wrong(one, "an existing", other));
+    for (place, prefix) in new.iter().enumerate() {
+        if let Some(other) = existing.iter().find(|other| overlap(prefix, other)) {
+            return Err(conflict(prefix, "an existing", other));
         }
-        if let Some(other) = new[place + 1..].iter().find(|other| overlap(one, other)) {
-            return Err(wrong(one, "another provided", other));
+        if let Some(other) = new[place + 1..].iter().find(|other| overlap(prefix, other)) {
+            return Err(conflict(prefix, "another provided", other));
         }
     }
     if new.is_empty() {
-        known.insert(Bytes::new());
+        existing.insert(Bytes::new());
     }
-    known.extend(new);
-    Ok(known)
+    existing.extend(new);
+    Ok(existing)
 }
 
 #[cfg(test)]
@@ -325,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_reads_unless_its_calls_name_other_commands() {
+    fn may_read_inspects_script_calls() {
         for (text, expected) in [
             ("return 1", false),
             ("redis.call('set', KEYS[1], 1) redis.pcall( \"incr\", KEYS[1])", false),

@@ -40,25 +40,25 @@ impl Connection {
     /// Submits a read or a modification of the stored users.
     pub(crate) fn submit_users(
         &mut self,
-        about: UsersCommand,
+        command: UsersCommand,
         host: &dyn Host,
     ) -> Result<(CommandState, Target, Ask), Reply> {
-        let UsersCommand { args, ask } = about;
+        let UsersCommand { args, ask } = command;
         let ask = host.routing_table().admit(ask)?;
         let to = match host.routing_table().is_sharded() {
             true => Target::Slot(ask.slot().unwrap_or_default()),
             false => Target::Group(FIRST_GROUP),
         };
         let scope = self.in_flight.log_scope(&ask, to);
-        let waiting = AwaitingUsers { args, cached: host.users_version() };
+        let awaiting = AwaitingUsers { args, cached: host.users_version() };
         Ok(match ask {
             Parsed::Read(read) => {
                 self.in_flight.begin_read(scope);
-                (CommandState::Users(waiting, scope, None), to, Ask::Read(read))
+                (CommandState::Users(awaiting, scope, None), to, Ask::Read(read))
             }
             Parsed::Write(write) => {
                 let write = self.sequence_write(&write, scope, to, host)?;
-                (CommandState::Users(waiting, scope, Some(write.seq)), to, Ask::Write(write))
+                (CommandState::Users(awaiting, scope, Some(write.seq)), to, Ask::Write(write))
             }
         })
     }
@@ -67,15 +67,15 @@ impl Connection {
     pub(crate) fn on_users_answer(
         &mut self,
         AwaitingUsers { args, cached }: &AwaitingUsers,
-        (scope, changes): (OrderScope, Option<Seq>),
+        (scope, write_seq): (OrderScope, Option<Seq>),
         answer: Answer,
         host: &dyn Host,
     ) -> Reply {
-        self.end_request(scope, changes);
+        self.end_request(scope, write_seq);
         // A change is announced to the other nodes even if this one has already read it.
-        let known = if changes.is_some() { Arc::default() } else { host.users() };
+        let known = if write_seq.is_some() { Arc::default() } else { host.users() };
         let (reply, users) = match users::answered_if_changed(into_reply(answer), &known) {
-            Ok(both) => both,
+            Ok(pair) => pair,
             Err(refusal) => {
                 if refusal == error(users::UNREADABLE) {
                     host.replace_users(Users::default(), *cached);
@@ -88,9 +88,9 @@ impl Connection {
             if users.version <= host.users().version {
                 host.replace_users(users.clone(), *cached);
             }
-            host.update_users(users, changes.is_some());
+            host.update_users(users, write_seq.is_some());
         }
-        if changes.is_some() {
+        if write_seq.is_some() {
             return reply;
         }
         match to_lowercase(&args[0]).as_str() {
@@ -133,17 +133,17 @@ impl Connection {
             }
             ("list", _) => {
                 let open = if requires_password(host) { "" } else { " nopass" };
-                let own = Bytes::from(format!("user default on{open} ~* &* +@all"));
+                let default_user = Bytes::from(format!("user default on{open} ~* &* +@all"));
                 let line = |user: &Arc<User>| {
                     let words =
                         [&[Bytes::from_static(b"user"), user.name.clone()], &user.words()[..]];
                     Bytes::from(words.concat().join(&b' '))
                 };
-                listed((Bytes::from_static(users::DEFAULT), own), host, line)
+                listed((Bytes::from_static(users::DEFAULT), default_user), host, line)
             }
             ("users", _) => {
-                let own = Bytes::from_static(users::DEFAULT);
-                listed((own.clone(), own), host, |user| user.name.clone())
+                let default_user = Bytes::from_static(users::DEFAULT);
+                listed((default_user.clone(), default_user), host, |user| user.name.clone())
             }
             ("dryrun", Some(user)) => dry_run(user, &args[3..], host),
             ("genpass", bits) => generated(bits, host),
@@ -157,13 +157,13 @@ impl Connection {
 /// Holds a command back if it needs the current users.
 pub(crate) fn asks_for_users(name: &str, args: &[Bytes]) -> Option<Step> {
     let is = |word: &str| args[1].eq_ignore_ascii_case(word.as_bytes());
-    let needs_them = match name {
+    let needs_users = match name {
         "auth" => args.len() == 3 && args[1] != users::DEFAULT,
         "hello" => user_of_hello(args).is_some_and(|user| user != users::DEFAULT),
         "acl" => ["deluser", "dryrun", "getuser", "list", "setuser", "users"].into_iter().any(is),
         _ => false,
     };
-    needs_them.then(|| match users::question(args) {
+    needs_users.then(|| match users::question(args) {
         Ok(ask) => Step::Hold(HeldCommand::Users(UsersCommand { args: args.to_vec(), ask })),
         Err(refusal) => Step::Reply(refusal),
     })
@@ -181,11 +181,15 @@ fn user_of_hello(args: &[Bytes]) -> Option<&Bytes> {
     None
 }
 
-/// Returns one line per user, sorted by name. `own` is the name and line of `default`.
-fn listed(own: (Bytes, Bytes), host: &dyn Host, line: impl Fn(&Arc<User>) -> Bytes) -> Reply {
+/// Returns one line per user, sorted by name. `default_user` is the name and line of `default`.
+fn listed(
+    default_user: (Bytes, Bytes),
+    host: &dyn Host,
+    line: impl Fn(&Arc<User>) -> Bytes,
+) -> Reply {
     let users = host.users();
     let others = users.all().map(|user| (user.name.clone(), line(user)));
-    let mut all: Vec<_> = others.chain([own]).collect();
+    let mut all: Vec<_> = others.chain([default_user]).collect();
     all.sort();
     Reply::Array(all.into_iter().map(|(_, line)| Reply::Bulk(line)).collect())
 }
@@ -203,15 +207,15 @@ fn dry_run(name: &Bytes, args: &[Bytes], host: &dyn Host) -> Reply {
             _ => return error(&format!("ERR Command '{}' not found", to_text(&args[0]))),
         },
     };
-    let object = |place: usize| args.get(place).map(|object| to_text(object)).unwrap_or_default();
-    let why = match user.map_or(Ok(()), |user| user.check(entry, args)) {
+    let object = |index: usize| args.get(index).map(|object| to_text(object)).unwrap_or_default();
+    let action = match user.map_or(Ok(()), |user| user.check(entry, args)) {
         Ok(()) => return Reply::Ok,
         Err(Denied::Command) => format!("run the '{}' command", entry.name),
         Err(Denied::Option(option)) => format!("use the '{option}' option"),
-        Err(Denied::Key(place)) => format!("access the '{}' key", object(place)),
-        Err(Denied::Channel(place)) => format!("access the '{}' channel", object(place)),
+        Err(Denied::Key(index)) => format!("access the '{}' key", object(index)),
+        Err(Denied::Channel(index)) => format!("access the '{}' channel", object(index)),
     };
-    bulk(&format!("This user has no permissions to {why}"))
+    bulk(&format!("This user has no permissions to {action}"))
 }
 
 /// Generates a random password of `bits` bits, 256 by default.

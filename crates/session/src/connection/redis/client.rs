@@ -39,7 +39,9 @@ impl Connection {
                 }
                 None => bad_name(),
             },
-            ("setinfo", [what, value]) => self.set_info(&to_lowercase(what), value, host),
+            ("setinfo", [attribute_name, value]) => {
+                self.set_info(&to_lowercase(attribute_name), value, host)
+            }
             ("info", []) => {
                 self.publish_sizes(args, host);
                 Reply::Verbatim(host.client_list(&[self.client.id()], None).into())
@@ -95,18 +97,18 @@ impl Connection {
         (description.argument_bytes, description.request_bytes) = (0, 0);
     }
 
-    fn set_info(&mut self, what: &str, value: &[u8], host: &dyn Host) -> Reply {
+    fn set_info(&mut self, attribute_name: &str, value: &[u8], host: &dyn Host) -> Reply {
         let Some(value) = attribute(value) else {
             return error(&format!(
-                "ERR {what} cannot contain spaces, newlines or special characters."
+                "ERR {attribute_name} cannot contain spaces, newlines or special characters."
             ));
         };
-        match what {
+        match attribute_name {
             "lib-name" => {
                 self.client.description_mut().library_name = value;
             }
             "lib-ver" => self.client.description_mut().library_version = value,
-            _ => return error(&format!("ERR Unrecognized option '{what}'")),
+            _ => return error(&format!("ERR Unrecognized option '{attribute_name}'")),
         }
         self.client.publish_description(host);
         Reply::Ok
@@ -156,13 +158,12 @@ fn client_kill(own_id: u64, rest: &[Bytes], host: &dyn Host) -> Reply {
 }
 
 fn client_list(rest: &[Bytes], host: &dyn Host) -> Reply {
-    let (mut ids, mut of_kind) = (Vec::new(), None);
+    let (mut ids, mut kind_filter) = (Vec::new(), None);
     match rest {
         [] => {}
-        [key, kind_given] if to_lowercase(key) == "type" => match to_lowercase(kind_given).as_str()
-        {
-            kind if KINDS.contains(&kind) => of_kind = Some(to_lowercase(kind_given)),
-            _ => return error(&format!("ERR Unknown client type '{}'", to_text(kind_given))),
+        [key, kind_arg] if to_lowercase(key) == "type" => match to_lowercase(kind_arg).as_str() {
+            kind if KINDS.contains(&kind) => kind_filter = Some(to_lowercase(kind_arg)),
+            _ => return error(&format!("ERR Unknown client type '{}'", to_text(kind_arg))),
         },
         [key, list @ ..] if to_lowercase(key) == "id" && !list.is_empty() => {
             for id in list {
@@ -174,7 +175,7 @@ fn client_list(rest: &[Bytes], host: &dyn Host) -> Reply {
         }
         _ => return error("ERR syntax error"),
     }
-    Reply::Verbatim(host.client_list(&ids, of_kind.as_deref()).into())
+    Reply::Verbatim(host.client_list(&ids, kind_filter.as_deref()).into())
 }
 
 fn pause(timeout: &[u8], mode: Option<&Bytes>, host: &dyn Host) -> Reply {

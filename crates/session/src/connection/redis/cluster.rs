@@ -59,8 +59,8 @@ impl Connection {
                 _,
             ) => wrong_arity(&format!("cluster|{sub}")),
             (sub, _) => match instead(sub) {
-                Some(instead) => error(&format!(
-                    "ERR CLUSTER {} is not how this cluster is changed: use `{instead}`",
+                Some(equivalent) => error(&format!(
+                    "ERR CLUSTER {} is not how this cluster is changed: use `{equivalent}`",
                     sub.to_ascii_uppercase()
                 )),
                 None => unknown_subcommand(&args[1], "CLUSTER"),

@@ -17,25 +17,25 @@ use crate::host::Monitoring;
 /// Formats a command's arguments for `MONITOR`: each quoted and preceded by a space, with secrets
 /// redacted.
 pub fn quoted(args: &[Bytes]) -> Vec<u8> {
-    let mut words = Vec::new();
+    let mut line = Vec::new();
     for arg in redact_secrets(args) {
-        words.extend_from_slice(b" \"");
+        line.extend_from_slice(b" \"");
         for &byte in arg {
             match byte {
-                b'\\' | b'"' => words.extend([b'\\', byte]),
-                b'\n' => words.extend(b"\\n"),
-                b'\r' => words.extend(b"\\r"),
-                b'\t' => words.extend(b"\\t"),
-                0x07 => words.extend(b"\\a"),
-                0x08 => words.extend(b"\\b"),
-                b' '..=b'~' => words.push(byte),
+                b'\\' | b'"' => line.extend([b'\\', byte]),
+                b'\n' => line.extend(b"\\n"),
+                b'\r' => line.extend(b"\\r"),
+                b'\t' => line.extend(b"\\t"),
+                0x07 => line.extend(b"\\a"),
+                0x08 => line.extend(b"\\b"),
+                b' '..=b'~' => line.push(byte),
                 // Writing to memory cannot fail.
-                _ => drop(write!(words, "\\x{byte:02x}")),
+                _ => drop(write!(line, "\\x{byte:02x}")),
             }
         }
-        words.push(b'"');
+        line.push(b'"');
     }
-    words
+    line
 }
 
 /// Returns whether a command accesses keys or publishes, which Redis forbids to a monitor.

@@ -64,10 +64,10 @@ impl Connection {
             }
         };
         let slot = command.as_ref().and_then(Parsed::slot).filter(|_| !self.cluster.is_asking());
-        let elsewhere =
+        let moved =
             slot.and_then(|slot| self.cluster.redirect(slot, false, &host.routing_table(), host));
-        if let Some(elsewhere) = elsewhere {
-            return self.reject(elsewhere);
+        if let Some(moved) = moved {
+            return self.reject(moved);
         }
         if name == "select" {
             // The transaction's later commands are parsed for that database.
@@ -172,15 +172,15 @@ impl Connection {
         }
     }
 
-    /// Rejects an `EXEC` with the error `why`. Like any reply to `EXEC`, this ends the transaction.
-    pub(crate) fn abort_exec(&mut self, why: &Reply) -> Step {
+    /// Rejects an `EXEC` with the error `reason`. Like any reply to `EXEC`, this ends the transaction.
+    pub(crate) fn abort_exec(&mut self, reason: &Reply) -> Step {
         self.accounting.mark_rejected();
         self.discard_transaction();
-        let why = match why {
+        let reason = match reason {
             Reply::Error(line) => line.strip_prefix(b"ERR ").unwrap_or(line),
             _ => &[],
         };
-        let line = [b"EXECABORT Transaction discarded because of: ", why].concat();
+        let line = [b"EXECABORT Transaction discarded because of: ", reason].concat();
         Step::Reply(Reply::Error(line.into()))
     }
 

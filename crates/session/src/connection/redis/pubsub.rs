@@ -37,19 +37,20 @@ pub(crate) fn pubsub_command(args: &[Bytes], host: &dyn PubSub) -> Reply {
     let topic = if sub.starts_with("shard") { Topic::Shard } else { Topic::Channel };
     let number = |count: usize| Reply::Integer(count as i64);
     let bulk = |name: &Bytes| Reply::Bulk(name.clone());
-    let ask = |all: &Subscriptions| match (sub.as_str(), &args[2..]) {
-        ("numpat", []) => number(all.all(Topic::Pattern).count()),
+    let query = |table: &Subscriptions| match (sub.as_str(), &args[2..]) {
+        ("numpat", []) => number(table.all(Topic::Pattern).count()),
         ("numsub" | "shardnumsub", names) => Reply::Array(
-            names.iter().flat_map(|name| [bulk(name), number(all.count(topic, name))]).collect(),
+            names.iter().flat_map(|name| [bulk(name), number(table.count(topic, name))]).collect(),
         ),
         ("channels" | "shardchannels", pattern @ ([] | [_])) => {
-            let matches = |name: &Bytes| pattern.iter().all(|one| glob::matches(one, name));
-            let names = all.all(topic).map(|(name, _)| name);
+            let matches =
+                |name: &Bytes| pattern.iter().all(|glob_pattern| glob::matches(glob_pattern, name));
+            let names = table.all(topic).map(|(name, _)| name);
             Reply::Array(names.filter(|name| matches(name)).map(bulk).collect())
         }
         _ => wrong_subcommand("pubsub", &args[1]),
     };
     let mut reply = Reply::Nil;
-    host.with_subscriptions(&mut |all| reply = ask(all));
+    host.with_subscriptions(&mut |table| reply = query(table));
     reply
 }

@@ -14,8 +14,8 @@ enum Asked {
 }
 
 fn asked(client: &mut Client) -> Vec<(u64, Asked)> {
-    let name = |request: Request| {
-        let asked = match request.ask {
+    let classify = |request: Request| {
+        let kind = match request.ask {
             Ask::Read(Read::Wait { attempts, .. }) if attempts.is_empty() => Asked::Leave,
             Ask::Read(Read::Wait { attempts, is_new, .. }) => {
                 Asked::Call { is_new, attempts: attempts.len() }
@@ -31,9 +31,9 @@ fn asked(client: &mut Client) -> Vec<(u64, Asked)> {
                 Asked::Attempt(String::from_utf8_lossy(&keys.concat()).into_owned())
             }
         };
-        (request.ticket, asked)
+        (request.ticket, kind)
     };
-    client.requests.drain(..).map(name).collect()
+    client.requests.drain(..).map(classify).collect()
 }
 
 fn popped(element: &'static str) -> Reply {
@@ -43,7 +43,7 @@ fn popped(element: &'static str) -> Reply {
 const WAITS: Reply = Reply::Nil;
 
 #[test]
-fn one_pop_at_a_time_follows_a_call_until_there_is_an_element() {
+fn wakeup_triggers_one_attempt_at_a_time() {
     let mut client = Client::new();
     client.send("BLPOP a b 0");
     assert!(!client.send("PING"), "later commands wait");
@@ -67,7 +67,7 @@ fn one_pop_at_a_time_follows_a_call_until_there_is_an_element() {
 }
 
 #[test]
-fn a_timeout_does_not_end_a_pop_that_is_under_way() {
+fn timeout_waits_for_attempt_in_flight() {
     let mut client = Client::new();
     client.send("BLPOP k 1");
     asked(&mut client);
@@ -80,7 +80,7 @@ fn a_timeout_does_not_end_a_pop_that_is_under_way() {
 }
 
 #[test]
-fn nothing_is_answered_only_after_a_last_look() {
+fn timeout_requires_final_read() {
     let mut client = Client::new();
     client.send("BLPOP k 1");
     asked(&mut client);
@@ -96,7 +96,7 @@ fn nothing_is_answered_only_after_a_last_look() {
 }
 
 #[test]
-fn a_client_that_leaves_says_so() {
+fn disconnect_cancels_registration() {
     let mut client = Client::new();
     client.send("BLPOP k 0");
     client.answer(0, WAITS);
@@ -106,7 +106,7 @@ fn a_client_that_leaves_says_so() {
 }
 
 #[test]
-fn within_a_transaction_nothing_waits() {
+fn blpop_does_not_block_in_multi() {
     let mut client = Client::new();
     client.send("MULTI");
     client.send("BLPOP k 0");
@@ -115,8 +115,8 @@ fn within_a_transaction_nothing_waits() {
 }
 
 #[test]
-fn a_reader_of_a_group_hears_that_its_stream_is_gone() {
-    for (found, told) in [
+fn xreadgroup_reports_deleted_stream() {
+    for (error_line, expected) in [
         ("NOGROUP No such key", "-NOGROUP the stream or consumer group this client was"),
         ("WRONGTYPE Operation", "-UNBLOCKED the stream key no longer exists\r\n"),
     ] {
@@ -127,9 +127,9 @@ fn a_reader_of_a_group_hears_that_its_stream_is_gone() {
                 client.answer(0, WAITS);
             }
             client.answer(0, Reply::Integer(0));
-            client.answer(1, error(found));
+            client.answer(1, error(error_line));
             let output = client.output();
-            assert!(output.contains(if has_waited { told } else { found }), "{output}");
+            assert!(output.contains(if has_waited { expected } else { error_line }), "{output}");
         }
     }
 }

@@ -42,11 +42,11 @@ const ORDERED: [&str; 8] = [
 const LENGTH: u32 = 4;
 
 #[test]
-fn every_sequence_answers_as_redis_does() {
+fn client_reply_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut redis = server.connect();
     let mut ours = Ours::default();
-    let every = (0..ORDERED.len().pow(LENGTH)).map(|mut number| {
+    let exhaustive = (0..ORDERED.len().pow(LENGTH)).map(|mut number| {
         let mut next = || {
             let command = ORDERED[number % ORDERED.len()];
             number /= ORDERED.len();
@@ -56,7 +56,7 @@ fn every_sequence_answers_as_redis_does() {
     });
     let mut below = numbers();
     // Start most random sequences inside `MULTI`, which they would otherwise rarely stay in.
-    let longer = (0..3000).map(|_| {
+    let random = (0..3000).map(|_| {
         let length = 5 + below(10);
         let mut sequence: Vec<&str> =
             (0..length).map(|_| COMMANDS[below(COMMANDS.len())]).collect();
@@ -65,10 +65,10 @@ fn every_sequence_answers_as_redis_does() {
         sequence.push("ECHO b");
         sequence
     });
-    let sequences: Vec<Vec<&str>> = every.chain(longer).collect();
-    for part in sequences.chunks(500) {
-        let theirs = redis.answers(part);
-        for (sequence, theirs) in part.iter().zip(theirs) {
+    let sequences: Vec<Vec<&str>> = exhaustive.chain(random).collect();
+    for batch in sequences.chunks(500) {
+        let theirs = redis.answers(batch);
+        for (sequence, theirs) in batch.iter().zip(theirs) {
             let ours = ours.answers(sequence);
             assert_eq!(without_ids(&ours), without_ids(&theirs), "{sequence:?}");
         }

@@ -33,7 +33,7 @@ fn once(reply: Reply) -> Reply {
 }
 
 #[test]
-fn a_read_behind_a_write_has_its_place_in_the_log() {
+fn read_after_write_is_logged() {
     let mut client = Client::new();
     for command in ["SET k 1", "GET k", "SET k 2", "GET other", "GET k"] {
         assert!(client.send(command));
@@ -57,7 +57,7 @@ fn a_read_behind_a_write_has_its_place_in_the_log() {
 }
 
 #[test]
-fn reads_with_large_replies_wait_instead() {
+fn large_replies_disable_logged_reads() {
     let mut client = Client::new();
     client.send("SET k 1");
     client.send("GET k");
@@ -80,7 +80,7 @@ fn reads_with_large_replies_wait_instead() {
 }
 
 #[test]
-fn few_are_in_the_log_before_replies_are_known() {
+fn logged_reads_have_an_initial_limit() {
     let mut client = Client::new();
     client.send("SET k 1");
     let mut sent = 0;
@@ -92,7 +92,7 @@ fn few_are_in_the_log_before_replies_are_known() {
 }
 
 #[test]
-fn a_read_that_the_log_refuses_is_read_all_the_same() {
+fn rejected_logged_read_falls_back() {
     for failure in [Failure::StorageFull, Failure::Overloaded] {
         let mut client = Client::new();
         client.send("SET k 1");

@@ -12,7 +12,7 @@ fn monitored() -> Client {
 }
 
 #[test]
-fn commands_are_shown_as_redis_shows_them() {
+fn monitor_format_matches_redis() {
     let mut client = monitored();
     for command in [
         "PING \t\"\\\u{7}\u{e9}",
@@ -39,9 +39,9 @@ fn commands_are_shown_as_redis_shows_them() {
 }
 
 #[test]
-fn a_transaction_is_shown_when_it_has_taken_effect() {
+fn transaction_is_reported_after_exec() {
     let mut client = monitored();
-    for (reply, shown) in [
+    for (reply, expected) in [
         (Reply::Array(vec![Reply::Ok]), &[r#"0 "SET" "k" "v""#, r#"0 "EXEC""#][..]),
         (Reply::NilArray, &[r#"0 "EXEC""#]),
     ] {
@@ -51,12 +51,12 @@ fn a_transaction_is_shown_when_it_has_taken_effect() {
         assert_eq!(seen(&client), [r#"0 "MULTI""#]);
         let request = client.requests.pop().expect("an EXEC");
         client.answer(request.ticket, reply);
-        assert_eq!(seen(&client), shown);
+        assert_eq!(seen(&client), expected);
     }
 }
 
 #[test]
-fn a_monitor_gives_no_commands_on_keys() {
+fn monitor_cannot_access_keys() {
     let mut client = Client::new();
     client.send("MONITOR");
     client.send("MONITOR");

@@ -17,7 +17,7 @@ fn go_on(client: &mut Client) {
 }
 
 #[test]
-fn a_pause_of_writes_holds_up_writes_and_what_follows_them() {
+fn write_pause_stalls_writes_and_later_commands() {
     let mut client = Client::new();
     pause(&mut client, "WRITE");
     client.send("GET k");
@@ -39,7 +39,7 @@ fn a_pause_of_writes_holds_up_writes_and_what_follows_them() {
 }
 
 #[test]
-fn a_pause_of_all_commands_lets_errors_through() {
+fn invalid_commands_are_not_paused() {
     let mut client = Client::new();
     pause(&mut client, "ALL");
     client.send("NOSUCH");
@@ -53,7 +53,7 @@ fn a_pause_of_all_commands_lets_errors_through() {
 }
 
 #[test]
-fn a_transaction_that_writes_waits_with_its_exec() {
+fn write_pause_stalls_writing_exec() {
     let mut client = Client::new();
     for (command, waits) in [("GET k", false), ("INCR k", true)] {
         client.send("MULTI");
@@ -69,7 +69,7 @@ fn a_transaction_that_writes_waits_with_its_exec() {
 }
 
 #[test]
-fn a_client_that_waits_for_keys_takes_nothing_during_a_pause() {
+fn blocked_client_pops_nothing_during_pause() {
     let mut client = Client::new();
     client.send("BLPOP k 0");
     let ticket = client.requests.pop().expect("a request").ticket;
@@ -85,7 +85,7 @@ fn a_client_that_waits_for_keys_takes_nothing_during_a_pause() {
 }
 
 #[test]
-fn a_pause_of_writes_lets_scripts_through_that_say_that_they_only_read() {
+fn write_pause_allows_no_writes_scripts() {
     let mut client = Client::new();
     client.host.pause.set(Some(Pause { until: kontiki_types::Instant(9), only_writes: true }));
     let eval =
@@ -100,15 +100,15 @@ fn a_pause_of_writes_lets_scripts_through_that_say_that_they_only_read() {
 }
 
 #[test]
-fn a_call_by_name_waits_until_its_script_is_known_to_only_read() {
-    let sum = "a".repeat(40);
+fn evalsha_resumes_if_script_is_read_only() {
+    let sha1 = "a".repeat(40);
     for (text, waits) in [("#!lua flags=no-writes\nreturn 1", false), ("return 1", true)] {
         let mut client = Client::new();
         client.host.pause.set(Some(Pause { until: kontiki_types::Instant(9), only_writes: true }));
-        client.send(&format!("EVALSHA {sum} 0"));
-        let question = client.requests.pop().expect("a request");
-        assert!(matches!(question.ask, Ask::Read(_)) && client.connection.is_paused());
-        client.answer(question.ticket, Reply::Bulk(text.into()));
+        client.send(&format!("EVALSHA {sha1} 0"));
+        let query = client.requests.pop().expect("a request");
+        assert!(matches!(query.ask, Ask::Read(_)) && client.connection.is_paused());
+        client.answer(query.ticket, Reply::Bulk(text.into()));
         assert_eq!(client.connection.is_paused(), waits, "{text}");
         assert_eq!(client.requests.is_empty(), waits);
         go_on(&mut client);

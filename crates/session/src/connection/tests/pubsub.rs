@@ -38,7 +38,7 @@ const COMMANDS: [&str; 30] = [
 ];
 
 #[test]
-fn subscribers_are_answered_as_by_redis() {
+fn pubsub_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut redis = server.connect();
     let mut ours = Ours::default();
@@ -46,8 +46,8 @@ fn subscribers_are_answered_as_by_redis() {
     let sequences: Vec<Vec<&str>> = (0..4000)
         .map(|_| (0..2 + below(12)).map(|_| COMMANDS[below(COMMANDS.len())]).collect())
         .collect();
-    for part in sequences.chunks(500) {
-        for (sequence, theirs) in part.iter().zip(redis.answers(part)) {
+    for batch in sequences.chunks(500) {
+        for (sequence, theirs) in batch.iter().zip(redis.answers(batch)) {
             assert_eq!(without_ids(&ours.answers(sequence)), without_ids(&theirs), "{sequence:?}");
         }
     }
@@ -56,18 +56,20 @@ fn subscribers_are_answered_as_by_redis() {
 impl Client {
     /// Delivers the pending pushes to the connection.
     pub(super) fn hear(&mut self) {
-        let heard = self.host.heard.take();
-        heard.iter().for_each(|(_, heard)| self.connection.hear(heard));
+        let pushes = self.host.heard.take();
+        pushes.iter().for_each(|(_, pushes)| self.connection.hear(pushes));
     }
 
     fn published(&self) -> Vec<String> {
         let published = self.host.published.take().into_iter();
-        published.map(|one| String::from_utf8(one.payload.to_vec()).expect("text")).collect()
+        published
+            .map(|message| String::from_utf8(message.payload.to_vec()).expect("text"))
+            .collect()
     }
 }
 
 #[test]
-fn a_message_leaves_when_the_writes_before_it_are_answered() {
+fn publish_waits_for_earlier_writes() {
     let mut client = Client::new();
     client.send("SET k 1");
     client.send("PUBLISH c one");
@@ -82,7 +84,7 @@ fn a_message_leaves_when_the_writes_before_it_are_answered() {
 }
 
 #[test]
-fn messages_of_a_transaction_leave_if_it_took_effect() {
+fn exec_publishes_only_on_success() {
     let mut client = Client::new();
     let mut exec = |reply: Reply| {
         client.requests.clear();
@@ -102,7 +104,7 @@ fn messages_of_a_transaction_leave_if_it_took_effect() {
 }
 
 #[test]
-fn a_transaction_of_messages_alone_needs_no_log() {
+fn publish_only_exec_skips_the_log() {
     let mut client = Client::new();
     for command in ["SET k 1", "MULTI", "PUBLISH c one", "EXEC"] {
         client.send(command);
@@ -114,7 +116,7 @@ fn a_transaction_of_messages_alone_needs_no_log() {
 }
 
 #[test]
-fn messages_come_between_replies_and_only_while_subscribed() {
+fn messages_are_delivered_only_while_subscribed() {
     let mut client = Client::new();
     client.send("HELLO 3");
     client.output();
@@ -127,14 +129,14 @@ fn messages_come_between_replies_and_only_while_subscribed() {
     client.hear();
     let message =
         |text: &str| format!(">3\r\n$7\r\nmessage\r\n$1\r\nc\r\n${}\r\n{text}\r\n", text.len());
-    let begun = ">3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
-    assert_eq!(client.output(), format!("_\r\n{begun}:1\r\n{}", message("early")));
+    let confirmation = ">3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n";
+    assert_eq!(client.output(), format!("_\r\n{confirmation}:1\r\n{}", message("early")));
     client.send("GET k");
-    let heard = Message { topic: Topic::Channel, channel: "c".into(), payload: "late".into() };
-    client.host.publish(heard.clone());
+    let late = Message { topic: Topic::Channel, channel: "c".into(), payload: "late".into() };
+    client.host.publish(late.clone());
     client.hear();
     assert_eq!(client.output(), message("late"), "a pending reply does not delay a message");
-    client.host.publish(heard);
+    client.host.publish(late);
     client.send("UNSUBSCRIBE");
     client.hear();
     assert_eq!(client.output(), "");

@@ -11,7 +11,7 @@ fn with(entry_bytes: usize, budget: &QueueBudget) -> Client {
 }
 
 #[test]
-fn a_transaction_that_no_entry_can_hold_is_refused_while_it_is_queued() {
+fn oversized_transaction_is_rejected_when_queued() {
     for command in ["SET k", "ECHO", "GET"] {
         let budget = QueueBudget::new(1 << 20);
         let mut client = with(10_000, &budget);
@@ -42,7 +42,7 @@ fn a_transaction_that_no_entry_can_hold_is_refused_while_it_is_queued() {
 }
 
 #[test]
-fn many_transactions_together_are_bounded() {
+fn transactions_share_the_budget() {
     let budget = QueueBudget::new(100_000);
     let mut clients: Vec<Client> = (0..100).map(|_| with(1 << 20, &budget)).collect();
     let value = "v".repeat(2000);
@@ -70,7 +70,7 @@ fn many_transactions_together_are_bounded() {
 }
 
 #[test]
-fn watched_keys_are_bounded_and_quickly_found() {
+fn watched_keys_are_bounded() {
     let budget = QueueBudget::new(20 << 20);
     let mut client = with(1 << 20, &budget);
     let keys = |from: usize| -> Vec<String> {
@@ -89,7 +89,7 @@ fn watched_keys_are_bounded_and_quickly_found() {
 }
 
 #[test]
-fn what_is_kept_does_not_keep_what_was_read_with_it() {
+fn queued_commands_release_the_socket_buffer() {
     struct Read {
         _owner: Arc<()>,
     }

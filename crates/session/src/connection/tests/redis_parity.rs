@@ -28,9 +28,9 @@ const END_REPLY: &str = "$7\r\nthe-end\r\n";
 /// Removes the connection ids from `HELLO` replies.
 pub(super) fn without_ids(output: &str) -> String {
     let mut lines: Vec<&str> = output.split("\r\n").collect();
-    for at in 1..lines.len() {
-        if lines[at - 1] == "id" {
-            lines[at] = "";
+    for index in 1..lines.len() {
+        if lines[index - 1] == "id" {
+            lines[index] = "";
         }
     }
     lines.join("\r\n")
@@ -95,9 +95,9 @@ impl Ours {
                         .expect("well-formed");
                     let entry = (id, Some(proposal.into()));
                     self.machine.apply(&[entry], &mut outcomes).expect("an entry");
-                    let touched = self.machine.take_touched();
-                    self.client.host.with_tracking(&mut |all| {
-                        all.touch(touched.clone(), |client| Some(client.connection))
+                    let changed = self.machine.take_touched();
+                    self.client.host.with_tracking(&mut |table| {
+                        table.touch(changed.clone(), |client| Some(client.connection))
                     });
                     match outcomes.pop().map(|outcome| outcome.verdict) {
                         Some(Verdict::Done(reply)) => reply,
@@ -140,14 +140,14 @@ impl Server {
     }
 
     pub(super) fn connect(&self) -> Redis {
-        let until = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + Duration::from_secs(10);
         loop {
             match TcpStream::connect(("127.0.0.1", self.port)) {
                 Ok(stream) => {
                     stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
                     return Redis(BufReader::new(stream));
                 }
-                Err(error) => assert!(Instant::now() < until, "{error}"),
+                Err(error) => assert!(Instant::now() < deadline, "{error}"),
             }
             std::thread::sleep(Duration::from_millis(10));
         }

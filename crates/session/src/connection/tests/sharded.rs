@@ -29,7 +29,7 @@ fn controller() -> Controller {
     let mut controller = Controller::new();
     let groups = (1..=3).map(|group| (GroupId(group), nodes.clone())).collect();
     tell(&mut controller, 1, Op::Join { groups });
-    let part = |(at, text): (usize, &&str)| (slots(text), GroupId(at as u32 + 1));
+    let part = |(index, text): (usize, &&str)| (slots(text), GroupId(index as u32 + 1));
     let parts = THIRDS.iter().enumerate().map(part).collect();
     tell(&mut controller, 2, Op::Plan { at: None, parts });
     controller
@@ -64,13 +64,15 @@ fn routing_table(leaders: [u64; 3]) -> RoutingTable {
         readiness: Readiness::Ready,
         ..NodeInfo::default()
     };
-    let place = |leader: u64| GroupPlace {
+    let placement = |leader: u64| GroupPlace {
         leader: Some(NodeId(leader)).filter(|leader| leader.0 > 0),
         nodes: vec![NodeId(1), NodeId(2), NodeId(3)],
     };
     RoutingTable {
         configuration: Some(Arc::new(controller().configuration().clone())),
-        groups: (1..=3).map(|group| (GroupId(group), place(leaders[group as usize - 1]))).collect(),
+        groups: (1..=3)
+            .map(|group| (GroupId(group), placement(leaders[group as usize - 1])))
+            .collect(),
         nodes: (1..=3).map(|id| (NodeId(id), (info(id), true))).collect(),
         ..RoutingTable::default()
     }
@@ -118,19 +120,19 @@ impl Client {
 
     /// Returns the only pending request.
     fn one_ask(&mut self) -> (u64, Target, Parsed) {
-        let mut asks = self.asks();
-        assert_eq!(asks.len(), 1, "{asks:?}");
-        asks.remove(0)
+        let mut requests = self.asks();
+        assert_eq!(requests.len(), 1, "{requests:?}");
+        requests.remove(0)
     }
 
-    fn fail(&mut self, ticket: u64, why: Failure) {
-        self.connection.answer(ticket, Answer::Failed(why), &self.host, &mut self.requests);
+    fn fail(&mut self, ticket: u64, failure: Failure) {
+        self.connection.answer(ticket, Answer::Failed(failure), &self.host, &mut self.requests);
     }
 
     /// Sends a command that must need no request, and returns its reply.
-    fn reply(&mut self, words: &str) -> String {
-        assert!(self.send(words));
-        assert_eq!(self.requests.len(), 0, "{words}");
+    fn reply(&mut self, line: &str) -> String {
+        assert!(self.send(line));
+        assert_eq!(self.requests.len(), 0, "{line}");
         self.output()
     }
 }
@@ -140,12 +142,12 @@ fn bulk(text: &str) -> Reply {
 }
 
 /// Builds a group's answer to a part: its result, and the slots that it did not serve.
-fn part(first: Reply, left: &str) -> Reply {
+fn part(first: Reply, unserved: &str) -> Reply {
     let ranges: SlotRanges =
-        if left.is_empty() { Vec::new() } else { slots(left).ranges().collect() };
+        if unserved.is_empty() { Vec::new() } else { slots(unserved).ranges().collect() };
     let number = |slot: Slot| Reply::Integer(i64::from(slot.get()));
-    let left = ranges.iter().flat_map(|(first, last)| [number(*first), number(*last)]);
-    Reply::Array(vec![first, Reply::Array(left.collect())])
+    let unserved = ranges.iter().flat_map(|(first, last)| [number(*first), number(*last)]);
+    Reply::Array(vec![first, Reply::Array(unserved.collect())])
 }
 
 fn ranges(text: &str) -> SlotRanges {
@@ -153,7 +155,7 @@ fn ranges(text: &str) -> SlotRanges {
 }
 
 #[test]
-fn a_plain_client_is_served_wherever_the_slot_is() {
+fn plain_client_is_never_redirected() {
     let mut client = plain();
     client.send("GET a");
     client.send("SET b 1");
@@ -162,7 +164,7 @@ fn a_plain_client_is_served_wherever_the_slot_is() {
 }
 
 #[test]
-fn a_client_that_asked_for_the_map_is_told_where_a_slot_is() {
+fn cluster_client_gets_moved() {
     let mut client = asked();
     assert_eq!(client.reply("GET a"), "-MOVED 15495 10.0.0.3:7000\r\n");
     assert_eq!(client.reply("SET c 1"), "-MOVED 7365 10.0.0.2:7000\r\n");
@@ -172,7 +174,7 @@ fn a_client_that_asked_for_the_map_is_told_where_a_slot_is() {
 
 /// Regression test: ioredis with `scaleReads: "slave"` got into a redirect loop.
 #[test]
-fn a_read_that_comes_again_after_it_was_sent_away_is_served() {
+fn read_is_redirected_only_once() {
     let mut client = asked();
     assert_eq!(client.reply("GET a"), "-MOVED 15495 10.0.0.3:7000\r\n");
     client.send("STRLEN a");
@@ -189,7 +191,7 @@ fn a_read_that_comes_again_after_it_was_sent_away_is_served() {
 }
 
 #[test]
-fn a_client_that_asked_waits_here_while_nobody_is_known_to_lead() {
+fn no_redirect_without_a_leader() {
     let mut client = Client::with(FakeHost {
         routing_table: Arc::new(routing_table([1, 0, 3])),
         ..FakeHost::default()
@@ -200,7 +202,7 @@ fn a_client_that_asked_waits_here_while_nobody_is_known_to_lead() {
 }
 
 #[test]
-fn asking_and_readonly_keep_a_command_here() {
+fn asking_and_readonly_prevent_redirects() {
     let mut client = asked();
     assert_eq!(client.reply("ASKING"), "+OK\r\n");
     client.send("GET a");
@@ -224,7 +226,7 @@ fn asking_and_readonly_keep_a_command_here() {
 }
 
 #[test]
-fn the_setting_overrules_what_a_client_asked() {
+fn redirect_setting_overrides_client() {
     let mut client = Client::with(FakeHost { redirect: Redirect::Always, ..host() });
     assert_eq!(client.reply("GET a"), "-MOVED 15495 10.0.0.3:7000\r\n");
     let mut client = Client::with(FakeHost { redirect: Redirect::Never, ..host() });
@@ -234,7 +236,7 @@ fn the_setting_overrules_what_a_client_asked() {
 }
 
 #[test]
-fn parts_that_come_to_too_much_are_an_error_and_the_connection_goes_on() {
+fn oversized_merged_reply_is_an_error() {
     let mut client = cut();
     client.connection = client.connection.with_reply_max(10);
     client.send("MGET a b");
@@ -242,46 +244,46 @@ fn parts_that_come_to_too_much_are_an_error_and_the_connection_goes_on() {
     for (ticket, _, _) in client.asks() {
         client.answer(ticket, Reply::Array(vec![Reply::Bulk(Bytes::from_static(b"sixsix"))]));
     }
-    let found = client.output();
-    let wanted = "-ERR the reply has 12 bytes, and output-bytes-max allows 10 ";
-    assert!(found.starts_with(wanted) && found.ends_with("\r\n+PONG\r\n"), "{found}");
+    let output = client.output();
+    let expected = "-ERR the reply has 12 bytes, and output-bytes-max allows 10 ";
+    assert!(output.starts_with(expected) && output.ends_with("\r\n+PONG\r\n"), "{output}");
 }
 
 #[test]
-fn reads_of_several_slots_are_cut_and_put_together_in_order() {
+fn mget_is_split_and_merged_in_order() {
     let mut client = cut();
     client.send("MGET a b none c {a}2");
-    let asks = client.asks();
+    let requests = client.asks();
     let keys = |names: &[&str]| names.iter().map(|name| Bytes::from(name.to_string())).collect();
     let mget = |names: &[&str]| Parsed::from(MGet { keys: keys(names) });
     let by_slot: BTreeMap<u64, Parsed> =
-        asks.iter().map(|(ticket, _, parsed)| (*ticket, parsed.clone())).collect();
+        requests.iter().map(|(ticket, _, parsed)| (*ticket, parsed.clone())).collect();
     assert_eq!(by_slot[&0], mget(&["b"]));
     assert_eq!(by_slot[&2], mget(&["c"]));
     assert_eq!(by_slot[&3], mget(&["a", "{a}2"]));
     // Answer in reverse order, with another command's reply queued behind.
     client.send("PING");
-    for (ticket, _, parsed) in asks.into_iter().rev() {
+    for (ticket, _, parsed) in requests.into_iter().rev() {
         assert_eq!(client.output(), "");
         let keys = parsed.keys().into_iter().cloned();
         client.answer(ticket, Reply::Array(keys.map(Reply::Bulk).collect()));
     }
-    let found = client.output();
+    let output = client.output();
     assert_eq!(
-        found,
+        output,
         "*5\r\n$1\r\na\r\n$1\r\nb\r\n$4\r\nnone\r\n$1\r\nc\r\n$4\r\n{a}2\r\n+PONG\r\n"
     );
 }
 
 #[test]
-fn parts_of_a_write_are_writes_of_their_own() {
+fn write_parts_have_own_request_ids() {
     let mut client = cut();
     client.send("DEL a b c {b}2");
     let writes = client.writes();
     let seqs: Vec<Seq> = writes.iter().map(|write| write.seq).collect();
     assert_eq!(seqs, [Seq(1), Seq(2), Seq(3)]);
-    let homes: Vec<u16> = writes.iter().map(|write| write.slot.get()).collect();
-    assert_eq!(homes, [B, C, A]);
+    let record_slots: Vec<u16> = writes.iter().map(|write| write.slot.get()).collect();
+    assert_eq!(record_slots, [B, C, A]);
     assert!(writes.iter().all(|write| write.after.is_none()));
     client.send("SET a 1");
     assert!(client.requests.is_empty(), "a write on the same slot waits");
@@ -296,15 +298,15 @@ fn parts_of_a_write_are_writes_of_their_own() {
 }
 
 #[test]
-fn a_write_of_which_a_part_failed_says_what_may_have_happened() {
+fn partial_write_failure_is_unknown() {
     let mut client = cut();
     client.send("DEL a b c");
     client.answer(0, Reply::Integer(1));
     client.fail(1, Failure::Unavailable);
     client.answer(2, Reply::Integer(1));
-    let said = client.output();
-    assert!(said.starts_with("-UNKNOWN 1 of 3 parts of this command failed"), "{said}");
-    assert!(said.contains("CLUSTERDOWN"), "{said}");
+    let output = client.output();
+    assert!(output.starts_with("-UNKNOWN 1 of 3 parts of this command failed"), "{output}");
+    assert!(output.contains("CLUSTERDOWN"), "{output}");
     // If no part was applied, the original error is returned.
     client.send("DEL a b c");
     for ticket in 3..6 {
@@ -319,7 +321,7 @@ fn a_write_of_which_a_part_failed_says_what_may_have_happened() {
 }
 
 #[test]
-fn a_command_of_very_many_slots_has_some_of_them_under_way_at_once() {
+fn parts_in_flight_are_bounded() {
     let mut client = cut();
     let keys: Vec<String> = (0..2000).map(|number| format!("key:{number}")).collect();
     client.send(&format!("DEL {}", keys.join(" ")));
@@ -341,21 +343,21 @@ fn a_command_of_very_many_slots_has_some_of_them_under_way_at_once() {
 }
 
 #[test]
-fn a_transaction_with_the_whole_key_space_in_it_is_refused() {
-    let crossing = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
+fn exec_rejects_whole_keyspace_commands() {
+    let cross_slot = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
     for second in ["DBSIZE", "FLUSHALL", "SWAPDB 0 1"] {
         let mut client = plain();
         for command in ["MULTI", "SET a 1", second] {
             client.send(command);
         }
         client.output();
-        assert_eq!(client.reply("EXEC"), crossing, "{second}");
+        assert_eq!(client.reply("EXEC"), cross_slot, "{second}");
         assert_eq!(client.reply("EXEC"), "-ERR EXEC without MULTI\r\n");
     }
 }
 
 #[test]
-fn a_transaction_on_one_slot_goes_there() {
+fn single_slot_exec_targets_its_slot() {
     let mut client = plain();
     for command in ["MULTI", "INCR {a}n", "GET a", "PING", "EXEC"] {
         client.send(command);
@@ -372,7 +374,7 @@ fn a_transaction_on_one_slot_goes_there() {
 }
 
 #[test]
-fn a_transaction_that_belongs_elsewhere_is_told_so_when_it_is_queued() {
+fn queued_command_gets_moved() {
     let mut client = asked();
     client.reply("MULTI");
     assert_eq!(client.reply("SET a 1"), "-MOVED 15495 10.0.0.3:7000\r\n");
@@ -387,19 +389,19 @@ fn a_transaction_that_belongs_elsewhere_is_told_so_when_it_is_queued() {
 }
 
 #[test]
-fn dbsize_counts_each_slot_once_and_asks_again_for_those_that_have_moved() {
+fn dbsize_retries_migrated_slots() {
     let mut client = plain();
     client.send("DBSIZE");
-    let asks = client.asks();
+    let requests = client.asks();
     let count = |text: &str| Parsed::Read(Read::CountSlots { slots: ranges(text) });
     let expected: Vec<_> = THIRDS
         .iter()
         .enumerate()
-        .map(|(at, third)| {
-            (at as u64, Target::Slot(slots(third).first().expect("a slot")), count(third))
+        .map(|(index, third)| {
+            (index as u64, Target::Slot(slots(third).first().expect("a slot")), count(third))
         })
         .collect();
-    assert_eq!(asks, expected);
+    assert_eq!(requests, expected);
     client.answer(0, part(Reply::Integer(10), "100-199,300"));
     let moved = (0, Target::Slot(slot(100)), count("100-199,300"));
     assert_eq!(client.one_ask(), moved);
@@ -416,17 +418,17 @@ fn dbsize_counts_each_slot_once_and_asks_again_for_those_that_have_moved() {
 fn keys_and_flushall_go_to_every_group() {
     let mut client = plain();
     client.send("KEYS x*");
-    for (at, (ticket, _, parsed)) in client.asks().into_iter().enumerate() {
+    for (index, (ticket, _, parsed)) in client.asks().into_iter().enumerate() {
         assert!(matches!(parsed, Parsed::Read(Read::KeysOfSlots { limit: u64::MAX, .. })));
-        client.answer(ticket, part(Reply::Array(vec![bulk(&format!("x{at}"))]), ""));
+        client.answer(ticket, part(Reply::Array(vec![bulk(&format!("x{index}"))]), ""));
     }
     assert_eq!(client.output(), "*3\r\n$2\r\nx0\r\n$2\r\nx1\r\n$2\r\nx2\r\n");
     client.send("FLUSHALL");
-    let asks = client.asks();
-    assert_eq!(asks.len(), 3);
+    let requests = client.asks();
+    assert_eq!(requests.len(), 3);
     client.send("GET a");
     assert!(client.requests.is_empty(), "later commands wait for a flush");
-    for (ticket, _, _) in asks {
+    for (ticket, _, _) in requests {
         client.answer(ticket, part(Reply::Ok, if ticket == 4 { "6000" } else { "" }));
     }
     let writes = client.writes();
@@ -437,7 +439,7 @@ fn keys_and_flushall_go_to_every_group() {
 }
 
 #[test]
-fn one_that_asked_for_the_map_sees_what_this_node_leads() {
+fn cluster_client_sees_only_led_groups() {
     let mut client = Client::with(FakeHost {
         routing_table: Arc::new(routing_table([1, 2, 1])),
         ..FakeHost::default()
@@ -445,10 +447,10 @@ fn one_that_asked_for_the_map_sees_what_this_node_leads() {
     client.send("CLUSTER NODES");
     client.output();
     client.send("DBSIZE");
-    let asks = client.asks();
-    assert_eq!(asks.len(), 2);
-    client.answer(asks[0].0, part(Reply::Integer(1), ""));
-    client.answer(asks[1].0, part(Reply::Integer(2), ""));
+    let requests = client.asks();
+    assert_eq!(requests.len(), 2);
+    client.answer(requests[0].0, part(Reply::Integer(1), ""));
+    client.answer(requests[1].0, part(Reply::Integer(2), ""));
     assert_eq!(client.output(), ":3\r\n");
     // `SCAN` skips the slots led by other nodes.
     client.send("SCAN 0 COUNT 1");
@@ -471,19 +473,19 @@ fn one_that_asked_for_the_map_sees_what_this_node_leads() {
     assert_eq!(to, Target::Slot(slot(10923)));
     client.answer(ticket, step(0, &["a"]));
     assert_eq!(client.output(), "*2\r\n$1\r\n0\r\n*1\r\n$1\r\na\r\n");
-    let mut nothing = Client::with(FakeHost {
+    let mut follower = Client::with(FakeHost {
         routing_table: Arc::new(routing_table([2, 2, 3])),
         ..FakeHost::default()
     });
-    nothing.send("CLUSTER NODES");
-    nothing.output();
-    assert_eq!(nothing.reply("DBSIZE"), ":0\r\n");
-    assert_eq!(nothing.reply("SCAN 0"), "*2\r\n$1\r\n0\r\n*0\r\n");
-    assert_eq!(nothing.reply("RANDOMKEY"), "$-1\r\n");
+    follower.send("CLUSTER NODES");
+    follower.output();
+    assert_eq!(follower.reply("DBSIZE"), ":0\r\n");
+    assert_eq!(follower.reply("SCAN 0"), "*2\r\n$1\r\n0\r\n*0\r\n");
+    assert_eq!(follower.reply("RANDOMKEY"), "$-1\r\n");
 }
 
 #[test]
-fn a_scan_goes_on_while_it_finds_little() {
+fn sparse_scan_takes_bounded_steps() {
     let mut client = plain();
     client.send("SCAN 0 COUNT 2");
     let mut steps = 0;
@@ -499,25 +501,25 @@ fn a_scan_goes_on_while_it_finds_little() {
 }
 
 #[test]
-fn randomkey_asks_on_until_a_group_has_a_key() {
+fn randomkey_skips_empty_groups() {
     let mut client = plain();
     client.send("RANDOMKEY");
-    let mut asked = Vec::new();
+    let mut targets = Vec::new();
     for _ in 0..2 {
         let (ticket, to, _) = client.one_ask();
-        asked.push(to);
+        targets.push(to);
         client.answer(ticket, Reply::Nil);
     }
     let (ticket, to, _) = client.one_ask();
-    asked.push(to);
+    targets.push(to);
     client.answer(ticket, bulk("k"));
     assert_eq!(client.output(), "$1\r\nk\r\n");
     // The host's random number is 4, a slot of group 1.
-    assert_eq!(asked, [1, 2, 3].map(|group| Target::Group(GroupId(group))));
+    assert_eq!(targets, [1, 2, 3].map(|group| Target::Group(GroupId(group))));
 }
 
 #[test]
-fn wait_answers_for_the_groups_that_were_written_to() {
+fn wait_counts_replicas_of_written_groups() {
     let mut routing_table = routing_table([1, 2, 3]);
     routing_table.groups.get_mut(&GroupId(2)).expect("a group").nodes.clear();
     let mut client =
@@ -533,7 +535,7 @@ fn wait_answers_for_the_groups_that_were_written_to() {
 }
 
 #[test]
-fn the_map_names_ranges_leaders_and_replicas() {
+fn slot_map_lists_leaders_and_replicas() {
     let mut client = plain();
     let name = |id: u64| format!("{:016x}{:024x}", 0xab00 + id, id);
     let node =
@@ -576,7 +578,7 @@ fn the_map_names_ranges_leaders_and_replicas() {
 }
 
 #[test]
-fn the_map_changes_with_the_atlas() {
+fn slot_map_cache_follows_routing_table() {
     let mut client = plain();
     let before = client.reply("CLUSTER NODES");
     assert_eq!(client.reply("CLUSTER NODES"), before);
@@ -591,7 +593,7 @@ fn the_map_changes_with_the_atlas() {
 }
 
 #[test]
-fn the_state_is_ok_when_every_slot_has_a_leader() {
+fn cluster_state_requires_all_leaders() {
     let mut client = plain();
     let info = client.reply("CLUSTER INFO");
     for line in ["cluster_state:ok", "cluster_slots_ok:16384", "cluster_size:3"] {
@@ -605,7 +607,7 @@ fn the_state_is_ok_when_every_slot_has_a_leader() {
 }
 
 #[test]
-fn slots_of_nobody_are_not_served_yet() {
+fn unowned_slots_wait_for_an_owner() {
     let mut routing_table = routing_table([1, 2, 3]);
     let mut controller = Controller::new();
     tell(&mut controller, 1, Op::Join { groups: vec![(GroupId(1), vec![NodeId(1)])] });
@@ -625,7 +627,7 @@ fn slots_of_nobody_are_not_served_yet() {
 }
 
 #[test]
-fn nobody_is_sent_to_a_leader_that_has_fallen_silent() {
+fn no_redirect_to_unreachable_leader() {
     let mut client = asked();
     let mut routing_table = routing_table([1, 2, 3]);
     routing_table.nodes.get_mut(&NodeId(3)).expect("a node").1 = false;
@@ -636,7 +638,7 @@ fn nobody_is_sent_to_a_leader_that_has_fallen_silent() {
 }
 
 #[test]
-fn keys_of_a_slot_are_counted_and_listed_wherever_it_is() {
+fn keys_in_slot_commands_are_forwarded() {
     let mut client = plain();
     assert_eq!(client.reply("CLUSTER KEYSLOT a"), ":15495\r\n");
     client.send("CLUSTER COUNTKEYSINSLOT 15495");
@@ -658,9 +660,9 @@ fn keys_of_a_slot_are_counted_and_listed_wherever_it_is() {
 }
 
 #[test]
-fn what_would_change_a_redis_cluster_names_what_to_use() {
+fn reconfiguration_commands_name_the_equivalent() {
     let mut client = plain();
-    for (command, instead) in [
+    for (command, equivalent) in [
         ("CLUSTER MEET 10.0.0.4 7000", "kontiki cluster add-node"),
         ("CLUSTER ADDSLOTS 1", "kontiki cluster rebalance"),
         ("CLUSTER SETSLOT 1 NODE x", "kontiki cluster move"),
@@ -668,14 +670,14 @@ fn what_would_change_a_redis_cluster_names_what_to_use() {
         ("CLUSTER FAILOVER", "kontiki cluster transfer"),
         ("CLUSTER RESET", "kontiki cluster remove-node"),
     ] {
-        let said = client.reply(command);
-        assert!(said.starts_with("-ERR ") && said.contains(instead), "{said}");
+        let output = client.reply(command);
+        assert!(output.starts_with("-ERR ") && output.contains(equivalent), "{output}");
     }
     assert!(client.reply("CLUSTER NOSUCH").contains("unknown subcommand 'NOSUCH'"));
 }
 
 #[test]
-fn a_store_that_is_not_sharded_serves_cluster_clients_and_plain_ones_as_before() {
+fn unsharded_store_serves_cluster_clients() {
     let mut routing_table = routing_table([2, 2, 2]);
     routing_table.configuration = None;
     let mut client =
@@ -693,7 +695,7 @@ fn a_store_that_is_not_sharded_serves_cluster_clients_and_plain_ones_as_before()
 
 /// Nodes 1 and 2 have a TLS port, and node 3 has no certificate yet.
 #[test]
-fn a_client_that_speaks_tls_is_told_of_tls_ports() {
+fn tls_client_gets_tls_ports() {
     let mut routing_table = routing_table([1, 2, 3]);
     for (info, _) in routing_table.nodes.values_mut().filter(|(info, _)| info.id != NodeId(3)) {
         info.resp_tls = format!("10.0.0.{}:7400", info.id.0);

@@ -62,7 +62,7 @@ fn without_changes(output: &str) -> String {
 }
 
 #[test]
-fn clients_that_keep_replies_hear_what_they_hear_of_redis() {
+fn tracking_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut redis = server.connect();
     let mut ours = Ours::default();
@@ -75,29 +75,30 @@ fn clients_that_keep_replies_hear_what_they_hear_of_redis() {
             first.into_iter().skip(skipped).chain(rest).collect()
         })
         .collect();
-    let mut told = 0;
-    for part in sequences.chunks(500) {
-        for (sequence, theirs) in part.iter().zip(redis.answers(part)) {
-            let both = [ours.answers_one_by_one(sequence), theirs].map(|one| without_ids(&one));
-            told += both[0].matches(CHANGED).count();
+    let mut invalidations = 0;
+    for batch in sequences.chunks(500) {
+        for (sequence, theirs) in batch.iter().zip(redis.answers(batch)) {
+            let outputs =
+                [ours.answers_one_by_one(sequence), theirs].map(|output| without_ids(&output));
+            invalidations += outputs[0].matches(CHANGED).count();
             let [ours, theirs] = match sequence.iter().any(|command| command.contains("BCAST")) {
-                true => both.map(|one| without_changes(&one)),
-                false => both,
+                true => outputs.map(|output| without_changes(&output)),
+                false => outputs,
             };
             assert_eq!(ours, theirs, "{sequence:?}");
         }
     }
-    assert!(told > 100, "{told}");
+    assert!(invalidations > 100, "{invalidations}");
 }
 
 #[test]
-fn a_reply_that_a_change_has_overtaken_is_followed_by_word_of_it() {
+fn stale_reply_is_followed_by_invalidation() {
     let mut client = Client::new();
     client.send("HELLO 3");
     client.send("CLIENT TRACKING ON");
     client.send("GET a");
-    let touched = ChangedKeys { all: false, keys: vec![(None, "a".into())] };
-    client.host.with_tracking(&mut |all| all.touch(touched.clone(), |_| None));
+    let changed = ChangedKeys { all: false, keys: vec![(None, "a".into())] };
+    client.host.with_tracking(&mut |table| table.touch(changed.clone(), |_| None));
     client.hear();
     client.output();
     let ticket = client.tickets()[0];
@@ -107,17 +108,17 @@ fn a_reply_that_a_change_has_overtaken_is_followed_by_word_of_it() {
 }
 
 #[test]
-fn another_connection_may_hear_instead() {
+fn redirected_invalidation_is_a_resp2_message() {
     let mut client = Client::new();
     client.send("SUBSCRIBE __redis__:invalidate");
     client.output();
-    let hear = |client: &mut Client, keys, is_redirected| {
+    let receive = |client: &mut Client, keys, is_redirected| {
         client.connection.hear(&Heard::Changed { keys, is_redirected });
         client.output()
     };
-    let begin = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
+    let header = "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n";
     let keys = || Some(vec!["a".into()]);
-    assert_eq!(hear(&mut client, keys(), true), format!("{begin}*1\r\n$1\r\na\r\n"));
-    assert_eq!(hear(&mut client, None, true), format!("{begin}$-1\r\n"));
-    assert_eq!(hear(&mut client, keys(), false), "");
+    assert_eq!(receive(&mut client, keys(), true), format!("{header}*1\r\n$1\r\na\r\n"));
+    assert_eq!(receive(&mut client, None, true), format!("{header}$-1\r\n"));
+    assert_eq!(receive(&mut client, keys(), false), "");
 }

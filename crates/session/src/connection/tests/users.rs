@@ -21,7 +21,7 @@ fn come(client: &mut Client, users: &Users) {
 }
 
 #[test]
-fn nothing_is_taken_before_it_is_known_who_the_client_is() {
+fn login_completes_before_later_commands() {
     let ann = users(1, &["ann on nopass +get ~a"]);
     for login in ["AUTH ann x", "HELLO 2 AUTH ann x"] {
         let mut client = Client::new();
@@ -43,7 +43,7 @@ fn nothing_is_taken_before_it_is_known_who_the_client_is() {
 }
 
 #[test]
-fn a_change_holds_for_who_is_there_already() {
+fn rule_change_applies_to_open_connections() {
     let mut client = Client::new();
     client.send("AUTH ann x");
     come(&mut client, &users(1, &["ann on nopass +ping"]));
@@ -58,7 +58,7 @@ fn a_change_holds_for_who_is_there_already() {
 }
 
 #[test]
-fn who_gives_a_wrong_password_stays_who_it_was() {
+fn failed_login_keeps_the_user() {
     let mut client = Client::new();
     client.send("AUTH ann x");
     come(&mut client, &users(1, &["ann off nopass +@all"]));
@@ -68,7 +68,7 @@ fn who_gives_a_wrong_password_stays_who_it_was() {
 }
 
 #[test]
-fn none_is_made_before_all_nodes_know_what_that_is() {
+fn users_require_the_cluster_version() {
     let laggard = Laggard { level: ClusterVersion::FIRST, node: NodeId(2), is_silent: false };
     let routing_table =
         Arc::new(RoutingTable { laggard: Some(laggard), ..RoutingTable::default() });
@@ -114,7 +114,7 @@ fn submitted(client: &mut Client) -> Vec<Parsed> {
 }
 
 #[test]
-fn exec_fails_the_commands_that_are_no_longer_allowed() {
+fn exec_fails_revoked_commands() {
     let commands = ["GET secret", "SET a 1", "DEL a", "PUBLISH news x"];
     let mut client = exec_under(&commands, "ann on nopass +@all -del ~a");
     let reason = |command: &Parsed| match command {
@@ -134,7 +134,7 @@ fn exec_fails_the_commands_that_are_no_longer_allowed() {
 }
 
 #[test]
-fn a_queued_script_runs_under_the_rules_at_exec() {
+fn queued_script_uses_rules_at_exec() {
     let rules = "ann on nopass +@all ~a";
     let commands = submitted(&mut exec_under(&["EVAL text 0"], rules));
     let script: &scripts::Eval = commands[0].data().expect("a script");
@@ -143,7 +143,7 @@ fn a_queued_script_runs_under_the_rules_at_exec() {
 }
 
 #[test]
-fn a_refused_exec_ends_the_transaction() {
+fn denied_exec_ends_the_transaction() {
     for refused in ["exec", "select"] {
         let rules = format!("ann on nopass +@all ~* -{refused}");
         let mut client = exec_under(&["SELECT 1", "SET a 1"], &rules);
@@ -158,7 +158,7 @@ fn a_refused_exec_ends_the_transaction() {
 }
 
 #[test]
-fn a_login_does_not_parse_unchanged_users_again() {
+fn login_reuses_unchanged_users() {
     let rules = "ann on nopass +@all";
     let mut client = logged_in(rules);
     let before = client.host.users();

@@ -16,14 +16,14 @@ use crate::host::AsHost;
 use crate::routing_table::RoutingTable;
 use crate::types::{Answer, FIRST_GROUP, Failure, Request, Target};
 
-/// Parses a native client's command. `choice` seeds randomised commands, and must be the same for
+/// Parses a native client's command. `seed` seeds randomised commands, and must be the same for
 /// every retry.
 ///
 /// # Errors
 /// Returns the error reply for an invalid command, a script, or a command that does not operate on
 /// keys.
 pub fn native_command(
-    choice: u64,
+    seed: u64,
     args: &[Bytes],
     host: &(impl AsHost + ?Sized),
 ) -> Result<Parsed, Reply> {
@@ -34,7 +34,7 @@ pub fn native_command(
             "ERR only Redis clients can use this command; native clients have those on keys",
         ));
     }
-    let (command, routing) = (parse_with_seed(choice, 0, args, host)?, host.routing_table());
+    let (command, routing) = (parse_with_seed(seed, 0, args, host)?, host.routing_table());
     if routing.is_sharded() && is_whole_keyspace(&command) {
         return Err(error(
             "ERR in a store of several groups only Redis clients can use this command",
@@ -75,14 +75,14 @@ impl StampedWrite {
     /// before.
     pub fn begin(
         session: ClientId,
-        (write, stamp): (Write, RequestId),
+        (write, request_id): (Write, RequestId),
         limits: ConnectionLimits,
         host: &(impl AsHost + ?Sized),
         requests: &mut Vec<Request>,
     ) -> Self {
         let host = host.as_host();
         let mut connection = Connection::new(0, session, true, limits);
-        let txn = Box::new(CrossGroupTxn::of_stamped(write, stamp));
+        let txn = Box::new(CrossGroupTxn::of_stamped(write, request_id));
         let state = connection.begin_txn(txn, host, requests);
         Self { connection, state }
     }

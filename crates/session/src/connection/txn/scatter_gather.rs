@@ -92,14 +92,14 @@ pub(crate) struct ScatterGather {
 }
 
 impl ScatterGather {
-    fn new(merge: Merge, is_write: bool, asks: Vec<(Parsed, Target, Vec<usize>)>) -> Self {
-        let part = |(parsed, to, places)| Part {
+    fn new(merge: Merge, is_write: bool, requests: Vec<(Parsed, Target, Vec<usize>)>) -> Self {
+        let part = |(parsed, to, positions)| Part {
             ask: Some((parsed, to)),
             seq: None,
             is_done: false,
-            places,
+            places: positions,
         };
-        let parts: Vec<Part> = asks.into_iter().map(part).collect();
+        let parts: Vec<Part> = requests.into_iter().map(part).collect();
         Self {
             merge,
             waiting: (0..parts.len()).collect(),
@@ -137,34 +137,39 @@ impl ScatterGather {
         self.watched.as_ref()
     }
 
-    fn cut(merge: Merge, is_write: bool, keys: Vec<Bytes>, of: fn(Vec<Bytes>) -> Parsed) -> Self {
+    fn cut(
+        merge: Merge,
+        is_write: bool,
+        keys: Vec<Bytes>,
+        make_command: fn(Vec<Bytes>) -> Parsed,
+    ) -> Self {
         let mut slots: BTreeMap<Slot, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
-        for (place, key) in keys.into_iter().enumerate() {
-            let (keys, places) = slots.entry(Slot::of(&key)).or_default();
+        for (index, key) in keys.into_iter().enumerate() {
+            let (keys, positions) = slots.entry(Slot::of(&key)).or_default();
             keys.push(key);
-            places.push(place);
+            positions.push(index);
         }
-        let asks = slots
+        let requests = slots
             .into_iter()
-            .map(|(slot, (keys, places))| (of(keys), Target::Slot(slot), places))
+            .map(|(slot, (keys, positions))| (make_command(keys), Target::Slot(slot), positions))
             .collect();
-        Self::new(merge, is_write, asks)
+        Self::new(merge, is_write, requests)
     }
 
-    /// Splits a whole-keyspace command by group, optionally restricted to the groups led by `only`.
+    /// Splits a whole-keyspace command by group, optionally restricted to the groups led by `node`.
     /// Returns `None` for any other command.
     pub(crate) fn of_everything(
         command: &Parsed,
         routing: &RoutingTable,
-        only: Option<NodeId>,
+        node: Option<NodeId>,
     ) -> Option<Self> {
         let merge = if let Spread::EachGroup = command.spread() {
             return Some(Self::in_each_group(command, routing));
         } else if let Some(scan) = ScanRequest::of(command) {
             let from = scan.from;
-            return Some(Self::scan(Scan::new(scan, only), from, routing));
+            return Some(Self::scan(Scan::new(scan, node), from, routing));
         } else if let Some(RandomKey { choice }) = command.data() {
-            return Some(Self::random(*choice, routing, only));
+            return Some(Self::random(*choice, routing, node));
         } else if let Some(Keys { pattern }) = command.data() {
             Merge::Keys { found: Vec::new(), pattern: Some(pattern.clone()), limit: u64::MAX }
         } else if command.data::<DbSize>().is_some() {
@@ -174,28 +179,29 @@ impl ScatterGather {
         } else {
             return None;
         };
-        let parts = groups_of(routing, only).into_values();
+        let parts = groups_of(routing, node).into_values();
         Some(Self::over_slots(merge, parts.map(|slots| (slots, None)).collect()))
     }
 
     fn in_each_group(command: &Parsed, routing: &RoutingTable) -> Self {
-        let homes =
+        let first_slots =
             groups_of(routing, None).into_values().filter_map(|slots| slots.first().copied());
-        let asks = homes.map(|(home, _)| (command.clone(), Target::Slot(home), Vec::new()));
-        let asks: Vec<_> = asks.collect();
+        let requests = first_slots
+            .map(|(first_slot, _)| (command.clone(), Target::Slot(first_slot), Vec::new()));
+        let requests: Vec<_> = requests.collect();
         // A gateway looks for a missing script in at most `ASKED_MAX` other groups.
-        let merge = Merge::Scripts { found: None, one_will_do: asks.len() <= ASKED_MAX + 1 };
-        Self::new(merge, matches!(command, Parsed::Write(_)), asks)
+        let merge = Merge::Scripts { found: None, one_will_do: requests.len() <= ASKED_MAX + 1 };
+        Self::new(merge, matches!(command, Parsed::Write(_)), requests)
     }
 
     fn over_slots(merge: Merge, parts: Vec<(SlotRanges, Option<Target>)>) -> Self {
-        let asks = parts.into_iter().map(|(slots, to)| {
-            let home = slots.first().map_or(Slot::default(), |(first, _)| *first);
-            (merge.over(slots), to.unwrap_or(Target::Slot(home)), Vec::new())
+        let requests = parts.into_iter().map(|(slots, to)| {
+            let first_slot = slots.first().map_or(Slot::default(), |(first, _)| *first);
+            (merge.over(slots), to.unwrap_or(Target::Slot(first_slot)), Vec::new())
         });
-        let asks = asks.collect();
+        let requests = requests.collect();
         let is_write = matches!(merge, Merge::Flush);
-        Self::new(merge, is_write, asks)
+        Self::new(merge, is_write, requests)
     }
 
     /// Builds a `CLUSTER COUNTKEYSINSLOT`.
@@ -211,26 +217,26 @@ impl ScatterGather {
 
     /// Builds a `RANDOMKEY`. Groups are tried in turn, starting with the owner of a random slot,
     /// which weights them by their slot counts.
-    fn random(choice: u64, routing: &RoutingTable, only: Option<NodeId>) -> Self {
+    fn random(choice: u64, routing: &RoutingTable, node: Option<NodeId>) -> Self {
         let mut groups: VecDeque<GroupId> =
-            groups_of(routing, only).into_keys().flatten().collect();
+            groups_of(routing, node).into_keys().flatten().collect();
         let slot = Slot::new((choice % u64::from(SLOTS)) as u16);
         let first = slot.and_then(|slot| routing.owner(slot));
-        if let Some(place) = groups.iter().position(|group| Some(*group) == first) {
-            groups.rotate_left(place);
+        if let Some(index) = groups.iter().position(|group| Some(*group) == first) {
+            groups.rotate_left(index);
         }
         let first = groups.pop_front();
-        let asks = first.map(|group| {
+        let requests = first.map(|group| {
             let read = RandomKey { choice: mixed(choice) }.into();
             (read, Target::Group(group), Vec::new())
         });
         let merge = Merge::Random { choice: mixed(choice), next: groups, found: None };
-        Self::new(merge, false, asks.into_iter().collect())
+        Self::new(merge, false, requests.into_iter().collect())
     }
 
     fn scan(scan: Scan, from: ScanPosition, routing: &RoutingTable) -> Self {
-        let asks = scan.ask(from, routing).map(|(read, to)| (read, to, Vec::new()));
-        Self::new(Merge::Scan(scan), false, asks.into_iter().collect())
+        let requests = scan.ask(from, routing).map(|(read, to)| (read, to, Vec::new()));
+        Self::new(Merge::Scan(scan), false, requests.into_iter().collect())
     }
 
     /// Returns the number of parts, which never changes.
@@ -247,14 +253,14 @@ impl ScatterGather {
         if self.open >= PARTS_MAX {
             return None;
         }
-        let place = self.waiting.pop_front()?;
-        let (parsed, to) = self.parts.get_mut(place)?.ask.take()?;
+        let index = self.waiting.pop_front()?;
+        let (parsed, to) = self.parts.get_mut(index)?.ask.take()?;
         self.open += 1;
         let parsed = match self.database {
             Some(database) => parsed.in_database(database),
             None => parsed,
         };
-        Some((place, parsed, to))
+        Some((index, parsed, to))
     }
 
     /// Sets the database that the command operates on.
@@ -263,16 +269,16 @@ impl ScatterGather {
     }
 
     /// Records the sequence number of a part's write.
-    pub(crate) fn numbered(&mut self, place: usize, seq: Seq) {
-        if let Some(part) = self.parts.get_mut(place) {
+    pub(crate) fn numbered(&mut self, index: usize, seq: Seq) {
+        if let Some(part) = self.parts.get_mut(index) {
             part.seq = Some(seq);
         }
     }
 
     /// Marks a part as answered, and returns its sequence number, if any. Returns `None` if the
     /// part was not in flight.
-    pub(crate) fn answered(&mut self, place: usize) -> Option<Option<Seq>> {
-        let part = self.parts.get_mut(place).filter(|part| part.ask.is_none() && !part.is_done)?;
+    pub(crate) fn answered(&mut self, index: usize) -> Option<Option<Seq>> {
+        let part = self.parts.get_mut(index).filter(|part| part.ask.is_none() && !part.is_done)?;
         part.is_done = true;
         self.open = self.open.saturating_sub(1);
         Some(part.seq.take())
@@ -287,7 +293,7 @@ impl ScatterGather {
     }
 
     /// Merges a part's reply, and schedules a follow-up request if needed.
-    pub(crate) fn on_reply(&mut self, place: usize, reply: Reply, routing: &RoutingTable) {
+    pub(crate) fn on_reply(&mut self, index: usize, reply: Reply, routing: &RoutingTable) {
         // For `SCRIPT KILL`, one group may have a running script while the others have none.
         let is_counted = |line: &[u8]| line.starts_with(b"NOTBUSY ");
         if let Reply::Error(line) = &reply
@@ -296,10 +302,10 @@ impl ScatterGather {
             return self.failed(line, false);
         }
         self.is_applied |= self.is_write;
-        let Some(part) = self.parts.get_mut(place) else { return };
+        let Some(part) = self.parts.get_mut(index) else { return };
         match self.merge.take(reply, &part.places, routing) {
             Ok(None) => {}
-            Ok(Some(more)) if self.first_failure.is_none() => self.ask_more(place, more),
+            Ok(Some(follow_up)) if self.first_failure.is_none() => self.ask_more(index, follow_up),
             Ok(Some(_)) => self.failed += 1,
             Err(Unexpected) => {
                 self.failed(b"ERR a part of the command got an answer of no use", true)
@@ -307,11 +313,11 @@ impl ScatterGather {
         }
     }
 
-    fn ask_more(&mut self, place: usize, more: (Parsed, Target)) {
-        let Some(part) = self.parts.get_mut(place) else { return };
-        part.ask = Some(more);
+    fn ask_more(&mut self, index: usize, follow_up: (Parsed, Target)) {
+        let Some(part) = self.parts.get_mut(index) else { return };
+        part.ask = Some(follow_up);
         part.is_done = false;
-        self.waiting.push_back(place);
+        self.waiting.push_back(index);
     }
 
     /// Returns whether all parts are done.
@@ -324,9 +330,9 @@ impl ScatterGather {
         match self.first_failure {
             None => self.merge.finish(),
             Some(line) if self.is_write && self.is_applied => {
-                let (failed, all) = (self.failed, self.parts.len());
+                let (failed, total) = (self.failed, self.parts.len());
                 error(&format!(
-                    "UNKNOWN {failed} of {all} parts of this command failed, the others were \
+                    "UNKNOWN {failed} of {total} parts of this command failed, the others were \
                      applied; the first failure: {}",
                     String::from_utf8_lossy(&line)
                 ))
@@ -356,7 +362,7 @@ impl Merge {
     fn take(
         &mut self,
         reply: Reply,
-        places: &[usize],
+        positions: &[usize],
         routing: &RoutingTable,
     ) -> Result<Option<(Parsed, Target)>, Unexpected> {
         match (&mut *self, reply) {
@@ -364,9 +370,9 @@ impl Merge {
                 *sum += number;
                 Ok(None)
             }
-            (Self::Values(values), Reply::Array(found)) if found.len() == places.len() => {
-                for (place, value) in places.iter().zip(found) {
-                    *values.get_mut(*place).ok_or(Unexpected)? = value;
+            (Self::Values(values), Reply::Array(found)) if found.len() == positions.len() => {
+                for (index, value) in positions.iter().zip(found) {
+                    *values.get_mut(*index).ok_or(Unexpected)? = value;
                 }
                 Ok(None)
             }
@@ -382,9 +388,9 @@ impl Merge {
             (Self::Scripts { found, one_will_do }, reply) => {
                 *found = Some(match (found.take(), reply) {
                     (Some(Reply::Array(all)), Reply::Array(more)) => {
-                        let decides = Reply::Integer(i64::from(*one_will_do));
-                        let both = |(one, other)| if one == decides { one } else { other };
-                        Reply::Array(all.into_iter().zip(more).map(both).collect())
+                        let decisive = Reply::Integer(i64::from(*one_will_do));
+                        let combine = |(a, b)| if a == decisive { a } else { b };
+                        Reply::Array(all.into_iter().zip(more).map(combine).collect())
                     }
                     (None | Some(Reply::Error(_)), reply) => reply,
                     (Some(before), _) => before,
@@ -392,7 +398,7 @@ impl Merge {
                 Ok(None)
             }
             (_, Reply::Array(parts)) => {
-                let Ok([first, Reply::Array(left)]) = <[Reply; 2]>::try_from(parts) else {
+                let Ok([first, Reply::Array(remaining)]) = <[Reply; 2]>::try_from(parts) else {
                     return Err(Unexpected);
                 };
                 match (&mut *self, first) {
@@ -401,8 +407,11 @@ impl Merge {
                     (Self::Flush, Reply::Ok) => {}
                     _ => return Err(Unexpected),
                 }
-                let left = ranges(&left)?;
-                Ok(left.first().copied().map(|(home, _)| (self.over(left), Target::Slot(home))))
+                let remaining = ranges(&remaining)?;
+                Ok(remaining
+                    .first()
+                    .copied()
+                    .map(|(first_slot, _)| (self.over(remaining), Target::Slot(first_slot))))
             }
             _ => Err(Unexpected),
         }
@@ -424,8 +433,8 @@ impl Merge {
 }
 
 impl Scan {
-    fn new(asked: ScanRequest, only: Option<NodeId>) -> Self {
-        Self { asked, only, steps: 0, found: Vec::new(), cursor: 0 }
+    fn new(request: ScanRequest, node: Option<NodeId>) -> Self {
+        Self { asked: request, only: node, steps: 0, found: Vec::new(), cursor: 0 }
     }
 
     /// Returns the request for the keys from `from` on, or `None` if no slots remain.
@@ -479,24 +488,24 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        while let Some((place, command, to)) = parts.next() {
+        while let Some((index, command, to)) = parts.next() {
             let ask = match command {
                 Parsed::Read(read) => Ask::Read(read),
                 Parsed::Write(write) => {
                     match self.request_ids.assign(&write, home(&write, to), host) {
                         Ok(write) => {
-                            parts.numbered(place, write.seq);
+                            parts.numbered(index, write.seq);
                             Ask::Write(write)
                         }
                         Err(refusal) => {
-                            parts.answered(place);
-                            parts.on_reply(place, refusal, &host.routing_table());
+                            parts.answered(index);
+                            parts.on_reply(index, refusal, &host.routing_table());
                             continue;
                         }
                     }
                 }
             };
-            requests.push(Request { ticket: first + place as u64, to, ask });
+            requests.push(Request { ticket: first + index as u64, to, ask });
         }
         if !parts.is_done() {
             return CommandState::ScatterGather(parts);
@@ -517,17 +526,19 @@ impl Connection {
     pub(crate) fn on_part_answer(
         &mut self,
         parts: &mut ScatterGather,
-        place: usize,
+        index: usize,
         answer: Answer,
         host: &dyn Host,
     ) {
-        let Some(seq) = parts.answered(place) else { return };
+        let Some(seq) = parts.answered(index) else { return };
         if let Some(seq) = seq {
             self.request_ids.complete(seq);
         }
         match answer {
-            Answer::Reply(reply) => parts.on_reply(place, reply, &host.routing_table()),
-            Answer::Failed(why) => parts.failed(why.line().as_bytes(), !why.was_not_applied()),
+            Answer::Reply(reply) => parts.on_reply(index, reply, &host.routing_table()),
+            Answer::Failed(failure) => {
+                parts.failed(failure.line().as_bytes(), !failure.was_not_applied())
+            }
         }
     }
 }
@@ -550,7 +561,9 @@ fn groups_of(
     only: Option<NodeId>,
 ) -> BTreeMap<Option<GroupId>, SlotRanges> {
     let mut groups: BTreeMap<Option<GroupId>, SlotRanges> = BTreeMap::new();
-    for (first, last, owner) in routing.configuration.iter().flat_map(|known| known.runs()) {
+    for (first, last, owner) in
+        routing.configuration.iter().flat_map(|configuration| configuration.runs())
+    {
         let leader = owner.and_then(|group| routing.leader(group));
         if only.is_none_or(|node| leader == Some(node)) {
             groups.entry(owner).or_default().push((first, last));
@@ -568,7 +581,7 @@ fn ranges(numbers: &[Reply]) -> Result<SlotRanges, Unexpected> {
         [first, last] => Some((slot(first)?, slot(last)?)),
         _ => None,
     };
-    numbers.chunks(2).map(|two| pair(two).ok_or(Unexpected)).collect()
+    numbers.chunks(2).map(|chunk| pair(chunk).ok_or(Unexpected)).collect()
 }
 
 /// Remixes `choice`, so that the group and the key within it are chosen independently.

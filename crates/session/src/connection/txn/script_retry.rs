@@ -42,11 +42,11 @@ impl Connection {
     ) -> CommandState {
         match Lacked::read(&reply) {
             None => CommandState::Ready(reply),
-            Some(lacked) if is_last && self.in_flight.is_idle() => {
+            Some(missing) if is_last && self.in_flight.is_idle() => {
                 let txn = Box::new(CrossGroupTxn::of_write(script.write));
-                self.rerun_script(txn, (ticket, lacked), host, requests)
+                self.rerun_script(txn, (ticket, missing), host, requests)
             }
-            Some(lacked) if lacked.keys.is_empty() => {
+            Some(missing) if missing.keys.is_empty() => {
                 CommandState::Ready(error(scripts::NO_SCRIPT))
             }
             Some(_) => CommandState::Ready(error(scripts::CROSS_SLOT)),
@@ -59,7 +59,7 @@ impl Connection {
 pub(crate) fn without_retry(reply: Reply) -> Reply {
     match Lacked::read(&reply) {
         None => reply,
-        Some(lacked) if lacked.keys.is_empty() => error(scripts::NO_SCRIPT),
+        Some(missing) if missing.keys.is_empty() => error(scripts::NO_SCRIPT),
         Some(_) => error(Failure::NotHere.line()),
     }
 }

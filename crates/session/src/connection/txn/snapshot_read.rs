@@ -102,12 +102,21 @@ impl SnapshotRead {
     ) -> Option<Self> {
         // Older releases do not support these reads.
         routing.admit(Parsed::Read(Read::Unsettled {})).ok()?;
-        let (shares, is_by_slot) = (Vec::new(), false);
-        let (attempts, asked, sent, left) = (0, 0, 0, 0);
-        let new =
-            Self { commands, watched, shares, is_by_slot, attempts, asked, sent, left, carried: 0 };
-        let shares = new.cut(routing).filter(|shares| !shares.is_empty())?;
-        Some(Self { shares, ..new })
+        let (parts, is_by_slot) = (Vec::new(), false);
+        let (attempts, tickets_used, sent, pending) = (0, 0, 0, 0);
+        let new = Self {
+            commands,
+            watched,
+            shares: parts,
+            is_by_slot,
+            attempts,
+            asked: tickets_used,
+            sent,
+            left: pending,
+            carried: 0,
+        };
+        let parts = new.cut(routing).filter(|parts| !parts.is_empty())?;
+        Some(Self { shares: parts, ..new })
     }
 
     /// Returns the number of parts.
@@ -117,56 +126,56 @@ impl SnapshotRead {
 
     /// Splits the commands by target. Returns `None` if a command cannot be split.
     fn cut(&self, routing: &RoutingTable) -> Option<Vec<ReadPart>> {
-        let home = |key: &Bytes| {
+        let target_of = |key: &Bytes| {
             let slot = Slot::of(key);
             let group = routing.owner(slot).filter(|_| !self.is_by_slot);
             group.map_or(Target::Slot(slot), Target::Group)
         };
-        let mut shares = BTreeMap::new();
-        let mut share = |to: Target, then: &mut dyn FnMut(&mut ReadPart)| {
-            then(shares.entry(to).or_insert_with(|| ReadPart::new(to)));
+        let mut by_target = BTreeMap::new();
+        let mut update_part = |to: Target, update: &mut dyn FnMut(&mut ReadPart)| {
+            update(by_target.entry(to).or_insert_with(|| ReadPart::new(to)));
         };
-        for (at, command) in self.commands.iter().enumerate() {
+        for (command_index, command) in self.commands.iter().enumerate() {
             match command {
                 Parsed::Read(Read::Answer(_)) => continue,
                 Parsed::Read(_) if !finds_other_slots(command) => {}
                 _ => return None,
             }
             let mut parts: BTreeMap<Target, (Vec<Bytes>, Vec<usize>)> = BTreeMap::new();
-            for (place, key) in command.keys().into_iter().enumerate() {
-                let (keys, places) = parts.entry(home(key)).or_default();
+            for (index, key) in command.keys().into_iter().enumerate() {
+                let (keys, positions) = parts.entry(target_of(key)).or_default();
                 keys.push(key.clone());
-                places.push(place);
+                positions.push(index);
             }
             let spread = command.spread();
             let is_whole = parts.len() == 1;
-            let is_carried =
+            let needs_values =
                 matches!((command, &spread), (Parsed::Read(Read::Data(_)), Spread::One));
-            if !is_whole && !is_carried && !matches!(spread, Spread::BySlot { .. }) {
+            if !is_whole && !needs_values && !matches!(spread, Spread::BySlot { .. }) {
                 return None;
             }
-            for (to, (keys, places)) in parts {
+            for (to, (keys, positions)) in parts {
                 let read = match spread {
                     Spread::BySlot { part, .. } if !is_whole => part(keys),
                     _ if !is_whole => Parsed::Read(Read::Values { keys }),
                     _ => command.clone(),
                 };
-                share(to, &mut |share| {
-                    share.reads.push(read.clone());
-                    share.places.push((at, places.clone()));
+                update_part(to, &mut |update_part| {
+                    update_part.reads.push(read.clone());
+                    update_part.places.push((command_index, positions.clone()));
                 });
             }
         }
         for (key, _) in self.watched.iter().flatten() {
-            share(home(key), &mut |share| share.watched.push(key.clone()));
+            update_part(target_of(key), &mut |update_part| update_part.watched.push(key.clone()));
         }
-        Some(shares.into_values().collect())
+        Some(by_target.into_values().collect())
     }
 
-    /// Handles the answer to part `place` of the current round.
-    fn accept(&mut self, place: usize, answer: Answer, now: LogTime) -> ReadStep {
-        let (is_alone, carried_max) = (self.shares.len() == 1, self.carried_max());
-        let Some(share) = self.shares.get_mut(place) else { return ReadStep::Wait };
+    /// Handles the answer to part `index` of the current round.
+    fn accept(&mut self, index: usize, answer: Answer, now: LogTime) -> ReadStep {
+        let (is_single_part, fetched_bytes_max) = (self.shares.len() == 1, self.carried_max());
+        let Some(part) = self.shares.get_mut(index) else { return ReadStep::Wait };
         let reply = match answer {
             Answer::Failed(Failure::NotHere | Failure::ReplyTooLarge) if !self.is_by_slot => {
                 self.is_by_slot = true;
@@ -174,24 +183,24 @@ impl SnapshotRead {
             }
             answer => into_reply(answer),
         };
-        let is_new = match (reply, &share.versions) {
-            (Reply::Array(versions), Some(before)) if versions.len() == before.len() => {
-                if versions != *before {
+        let is_first_round = match (reply, &part.versions) {
+            (Reply::Array(versions), Some(previous)) if versions.len() == previous.len() => {
+                if versions != *previous {
                     self.attempts += 1;
                     return ReadStep::Again;
                 }
                 false
             }
-            (Reply::Array(both), None) => match <[Reply; 2]>::try_from(both) {
+            (Reply::Array(pair), None) => match <[Reply; 2]>::try_from(pair) {
                 Ok([Reply::Array(replies), Reply::Array(versions)])
-                    if replies.len() == share.reads.len() =>
+                    if replies.len() == part.reads.len() =>
                 {
-                    self.carried += carried_bytes(&share.reads, &replies);
-                    if self.carried > carried_max {
+                    self.carried += carried_bytes(&part.reads, &replies);
+                    if self.carried > fetched_bytes_max {
                         self.attempts = ATTEMPTS;
                         return ReadStep::Again;
                     }
-                    (share.replies, share.versions) = (replies, Some(versions));
+                    (part.replies, part.versions) = (replies, Some(versions));
                     true
                 }
                 _ => return ReadStep::Done(error(UNEXPECTED_ANSWER)),
@@ -201,7 +210,7 @@ impl SnapshotRead {
         };
         self.left -= 1;
         match self.left {
-            0 if is_new && !is_alone && !injected(InjectedBug::ReadGroupByGroup) => {
+            0 if is_first_round && !is_single_part && !injected(InjectedBug::ReadGroupByGroup) => {
                 ReadStep::Compare
             }
             0 => ReadStep::Done(self.finish(now)),
@@ -220,10 +229,10 @@ impl SnapshotRead {
 
     /// Returns the request for the next unsent part, if any.
     fn ask(&mut self, first: u64) -> Option<Request> {
-        let share = self.shares.get(self.sent)?;
+        let part = self.shares.get(self.sent)?;
         let ticket = first + self.asked + self.sent as u64;
         self.sent += 1;
-        Some(Request { ticket, to: share.to, ask: share.ask() })
+        Some(Request { ticket, to: part.to, ask: part.ask() })
     }
 
     /// Assembles the reply from the validated parts.
@@ -231,34 +240,37 @@ impl SnapshotRead {
         if self.has_changed() {
             return Reply::NilArray;
         }
-        let mut whole: Vec<Reply> = self.commands.iter().map(blank).collect();
-        let mut carried: BTreeMap<usize, Vec<(Bytes, Option<TransferredValue>)>> = BTreeMap::new();
-        for share in &mut self.shares {
-            let replies = share.reads.iter().zip(share.replies.drain(..));
-            for ((at, places), (read, reply)) in share.places.iter().zip(replies) {
+        let mut merged: Vec<Reply> = self.commands.iter().map(blank).collect();
+        let mut fetched: BTreeMap<usize, Vec<(Bytes, Option<TransferredValue>)>> = BTreeMap::new();
+        for part in &mut self.shares {
+            let replies = part.reads.iter().zip(part.replies.drain(..));
+            for ((command_index, positions), (read, reply)) in part.places.iter().zip(replies) {
                 if let Parsed::Read(Read::Values { keys }) = read {
                     let Ok(Values(values)) = Values::read(&reply) else {
                         return error(UNEXPECTED_ANSWER);
                     };
-                    carried.entry(*at).or_default().extend(keys.iter().cloned().zip(values));
-                } else if let Some(whole) = whole.get_mut(*at) {
-                    merge(whole, places, reply);
+                    fetched
+                        .entry(*command_index)
+                        .or_default()
+                        .extend(keys.iter().cloned().zip(values));
+                } else if let Some(merged) = merged.get_mut(*command_index) {
+                    merge(merged, positions, reply);
                 }
             }
         }
-        for (at, values) in carried {
-            if let (Some(Parsed::Read(read)), Some(whole)) =
-                (self.commands.get(at), whole.get_mut(at))
+        for (command_index, values) in fetched {
+            if let (Some(Parsed::Read(read)), Some(merged)) =
+                (self.commands.get(command_index), merged.get_mut(command_index))
             {
                 let reply =
                     OffloadedRead::over(read.clone(), values, now).map(OffloadedRead::answer);
-                *whole =
+                *merged =
                     reply.ok().and_then(Result::ok).unwrap_or_else(|| error(UNEXPECTED_ANSWER));
             }
         }
         match self.watched {
-            None => whole.pop().unwrap_or(Reply::Nil),
-            Some(_) => Reply::Array(whole),
+            None => merged.pop().unwrap_or(Reply::Nil),
+            Some(_) => Reply::Array(merged),
         }
     }
 
@@ -266,9 +278,9 @@ impl SnapshotRead {
     fn has_changed(&self) -> bool {
         let expected: BTreeMap<&Bytes, u64> =
             self.watched.iter().flatten().map(|(key, version)| (key, *version)).collect();
-        self.shares.iter().any(|share| {
-            let versions = share.versions.iter().flatten().rev();
-            share.watched.iter().rev().zip(versions).any(|(key, version)| {
+        self.shares.iter().any(|part| {
+            let versions = part.versions.iter().flatten().rev();
+            part.watched.iter().rev().zip(versions).any(|(key, version)| {
                 let expected = expected.get(key).map(|version| version.cast_signed());
                 expected.map(Reply::Integer).as_ref() != Some(version)
             })
@@ -291,17 +303,17 @@ const UNEXPECTED_ANSWER: &str = "ERR a group gave an answer of no use";
 
 impl ReadPart {
     fn new(to: Target) -> Self {
-        let (reads, places, watched) = (Vec::new(), Vec::new(), Vec::new());
-        Self { to, reads, places, watched, replies: Vec::new(), versions: None }
+        let (reads, positions, watched) = (Vec::new(), Vec::new(), Vec::new());
+        Self { to, reads, places: positions, watched, replies: Vec::new(), versions: None }
     }
 
     fn ask(&self) -> Ask {
-        let question = Read::Dated { reads: self.reads.clone(), watched: self.watched.clone() };
+        let read = Read::Dated { reads: self.reads.clone(), watched: self.watched.clone() };
         Ask::Read(match self.versions {
-            None => question,
+            None => read,
             Some(_) => {
                 let mut keys = Vec::new();
-                question.each_key(&mut |key| keys.push(key.clone()));
+                read.each_key(&mut |key| keys.push(key.clone()));
                 Read::Versions { keys }
             }
         })
@@ -322,23 +334,23 @@ fn blank(command: &Parsed) -> Reply {
 
 /// Returns the bytes of fetched values in a part's replies.
 fn carried_bytes(reads: &[Parsed], replies: &[Reply]) -> usize {
-    let both = reads.iter().zip(replies);
-    let values = both.filter(|(read, _)| matches!(read, Parsed::Read(Read::Values { .. })));
+    let pair = reads.iter().zip(replies);
+    let values = pair.filter(|(read, _)| matches!(read, Parsed::Read(Read::Values { .. })));
     values.map(|(_, reply)| if let Reply::Bulk(bytes) = reply { bytes.len() } else { 0 }).sum()
 }
 
-/// Merges a partial reply: the values of the keys at `places`, or a partial sum.
-fn merge(whole: &mut Reply, places: &[usize], part: Reply) {
-    match (whole, part) {
+/// Merges a partial reply: the values of the keys at `positions`, or a partial sum.
+fn merge(merged: &mut Reply, positions: &[usize], part: Reply) {
+    match (merged, part) {
         (Reply::Integer(sum), Reply::Integer(part)) => *sum += part,
         (Reply::Array(values), Reply::Array(part)) if values.len() >= part.len() => {
-            for (place, value) in places.iter().zip(part) {
-                if let Some(slot) = values.get_mut(*place) {
+            for (index, value) in positions.iter().zip(part) {
+                if let Some(slot) = values.get_mut(*index) {
                     *slot = value;
                 }
             }
         }
-        (whole, part) => *whole = part,
+        (merged, part) => *merged = part,
     }
 }
 
@@ -355,41 +367,46 @@ impl Connection {
         CommandState::SnapshotRead(snapshot)
     }
 
-    /// Handles the answer to the request at ticket offset `place`.
+    /// Handles the answer to the request at ticket offset `index`.
     pub(crate) fn on_snapshot_answer(
         &mut self,
         mut snapshot: Box<SnapshotRead>,
-        (first, place): (u64, u64),
+        (first, index): (u64, u64),
         answer: Answer,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
         // Ignore late answers from earlier rounds.
-        let Some(place) = place.checked_sub(snapshot.asked) else {
+        let Some(index) = index.checked_sub(snapshot.asked) else {
             return CommandState::SnapshotRead(snapshot);
         };
-        let asked = snapshot.asked + snapshot.shares.len() as u64;
-        match snapshot.accept(place as usize, answer, host.log_time()) {
+        let tickets_used = snapshot.asked + snapshot.shares.len() as u64;
+        match snapshot.accept(index as usize, answer, host.log_time()) {
             ReadStep::Wait => {
                 requests.extend(snapshot.ask(first));
                 CommandState::SnapshotRead(snapshot)
             }
             ReadStep::Compare => {
-                snapshot.asked = asked;
+                snapshot.asked = tickets_used;
                 self.start_snapshot_round(snapshot, first, requests)
             }
             ReadStep::Again => {
-                (snapshot.asked, snapshot.carried) = (asked, 0);
+                (snapshot.asked, snapshot.carried) = (tickets_used, 0);
                 match snapshot.cut(&host.routing_table()).filter(|_| snapshot.attempts < ATTEMPTS) {
-                    Some(shares) => {
-                        snapshot.shares = shares;
+                    Some(parts) => {
+                        snapshot.shares = parts;
                         self.start_snapshot_round(snapshot, first, requests)
                     }
                     None => {
                         self.in_flight.end_read(OrderScope::Wide);
                         // Fall back to locking the keys.
                         self.in_flight.begin_write(OrderScope::Wide, Seq(0));
-                        self.begin_txn_at(Box::new(snapshot.held()), (first, asked), host, requests)
+                        self.begin_txn_at(
+                            Box::new(snapshot.held()),
+                            (first, tickets_used),
+                            host,
+                            requests,
+                        )
                     }
                 }
             }

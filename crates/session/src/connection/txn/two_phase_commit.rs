@@ -145,9 +145,9 @@ impl CrossGroupTxn {
         Self::new(write, false)
     }
 
-    /// Creates a transaction for a native client, which may retry it under `stamp`.
-    pub(crate) fn of_stamped(write: Write, stamp: RequestId) -> Self {
-        Self { stamp: Some(stamp), ..Self::new(write, false) }
+    /// Creates a transaction for a native client, which may retry it under `request_id`.
+    pub(crate) fn of_stamped(write: Write, request_id: RequestId) -> Self {
+        Self { stamp: Some(request_id), ..Self::new(write, false) }
     }
 
     fn new(write: Write, is_read: bool) -> Self {
@@ -157,7 +157,7 @@ impl CrossGroupTxn {
             }
             _ => BTreeMap::new(),
         };
-        let home = home_of(&write);
+        let record_slot = home_of(&write);
         let mut keys = BTreeSet::new();
         write.each_key(&mut |key| {
             keys.insert(key.clone());
@@ -171,7 +171,7 @@ impl CrossGroupTxn {
             unknown: BTreeSet::new(),
             stamp: None,
             stage: Stage::Learning,
-            home,
+            home: record_slot,
             until: Instant(0),
             place: 0,
             seq: None,
@@ -217,16 +217,16 @@ impl Connection {
         self.advance_txn(txn, self.queue.next_ticket(), next, requests)
     }
 
-    /// Starts a transaction for a snapshot read that has used `asked` tickets from `first` on. The
+    /// Starts a transaction for a snapshot read that has used `tickets_used` tickets from `first` on. The
     /// connection may have other reads in flight.
     pub(crate) fn begin_txn_at(
         &mut self,
         mut txn: Box<CrossGroupTxn>,
-        (first, asked): (u64, u64),
+        (first, tickets_used): (u64, u64),
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        (txn.place, txn.until) = (asked, self.clock() + RETRY_TIMEOUT);
+        (txn.place, txn.until) = (tickets_used, self.clock() + RETRY_TIMEOUT);
         let next = self.begin_attempt(&mut txn, host);
         self.advance_txn(txn, first, next, requests)
     }
@@ -236,27 +236,27 @@ impl Connection {
     pub(crate) fn rerun_script(
         &mut self,
         mut txn: Box<CrossGroupTxn>,
-        (ticket, lacked): (u64, Lacked),
+        (ticket, missing): (u64, Lacked),
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
         self.queue.set_next_ticket(ticket + TICKETS);
         self.in_flight.begin_write(OrderScope::Wide, Seq(0));
         txn.until = self.clock() + RETRY_TIMEOUT;
-        let next = self.begin_with(&mut txn, lacked, host);
+        let next = self.begin_with(&mut txn, missing, host);
         self.advance_txn(txn, ticket, next, requests)
     }
 
-    /// Handles the answer to the request at ticket offset `place`.
+    /// Handles the answer to the request at ticket offset `offset`.
     pub(crate) fn on_txn_answer(
         &mut self,
         mut txn: Box<CrossGroupTxn>,
-        (first, place): (u64, u64),
+        (first, offset): (u64, u64),
         answer: Answer,
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        if place != txn.place {
+        if offset != txn.place {
             return CommandState::Txn(txn);
         }
         let seq = txn.seq.take();
@@ -275,8 +275,8 @@ impl Connection {
             self.request_ids.complete(seq);
         }
         let next = match std::mem::replace(&mut txn.stage, Stage::Alone) {
-            Stage::Seeking(left) => match answer {
-                Answer::Reply(_) => self.seek(&mut txn, left, host),
+            Stage::Seeking(remaining) => match answer {
+                Answer::Reply(_) => self.seek(&mut txn, remaining, host),
                 Answer::Failed(failure) => TxnAction::Done(error(failure.line())),
             },
             Stage::Learning => match answer {
@@ -287,12 +287,12 @@ impl Connection {
                 }
                 answer => TxnAction::Done(into_reply(answer)),
             },
-            Stage::Finding(sum, others) => match answer {
+            Stage::Finding(sha1, groups_left) => match answer {
                 Answer::Reply(Reply::Bulk(text)) => {
-                    txn.write = scripts::with_text(&txn.write, &sum, &text);
+                    txn.write = scripts::with_text(&txn.write, &sha1, &text);
                     self.find_scripts(&mut txn, host)
                 }
-                Answer::Reply(Reply::Nil) => self.find_script(&mut txn, sum, others, host),
+                Answer::Reply(Reply::Nil) => self.find_script(&mut txn, sha1, groups_left, host),
                 answer => TxnAction::Done(into_reply(answer)),
             },
             Stage::Alone => self.on_reply(&mut txn, into_reply(answer), host),
@@ -315,7 +315,9 @@ impl Connection {
             Stage::Holding(attempt) => self.held(&mut txn, attempt, answer, host),
             Stage::Deciding(attempt) => self.decided(&mut txn, attempt, answer, host),
             // Ignore failures: the participant's recovery will release the locks.
-            Stage::Releasing(attempt, then) => self.release(&mut txn, attempt, then, host),
+            Stage::Releasing(attempt, after_unlock) => {
+                self.release(&mut txn, attempt, after_unlock, host)
+            }
         };
         self.advance_txn(txn, first, next, requests)
     }
@@ -358,7 +360,7 @@ impl Connection {
         host: &dyn Host,
         requests: &mut Vec<Request>,
     ) -> CommandState {
-        let home = txn.home;
+        let record_slot = txn.home;
         let attempt = match std::mem::replace(&mut txn.stage, Stage::Alone) {
             Stage::Deciding(attempt) => Some(attempt),
             _ => None,
@@ -366,11 +368,11 @@ impl Connection {
         let id = TxnId { client: self.request_ids.client(), seq };
         // This deadline is later than the write's.
         let deadline = retry_deadline(host);
-        let step = TxnStep::Withdraw { id, home, deadline };
-        let next = match self.request_ids.assign(&step_of(step), home, host) {
+        let step = TxnStep::Withdraw { id, home: record_slot, deadline };
+        let next = match self.request_ids.assign(&step_of(step), record_slot, host) {
             Ok(write) => {
                 txn.stage = Stage::Withdrawing(id, attempt);
-                TxnAction::Ask(Target::Slot(home), Ask::Write(write))
+                TxnAction::Ask(Target::Slot(record_slot), Ask::Write(write))
             }
             Err(_) => TxnAction::Done(error(Failure::Unknown.line())),
         };
@@ -379,15 +381,15 @@ impl Connection {
 
     /// Handles the write's reply, and retries if slots, keys or scripts were missing.
     fn on_reply(&mut self, txn: &mut CrossGroupTxn, reply: Reply, host: &dyn Host) -> TxnAction {
-        let is_exchange = txn.write.data::<SwapDb>().is_some();
-        if is_exchange && lacked_slots(&reply) && self.clock() < txn.until {
+        let is_swapdb = txn.write.data::<SwapDb>().is_some();
+        if is_swapdb && lacked_slots(&reply) && self.clock() < txn.until {
             return self.begin_again(txn, host);
         }
         match Lacked::read(&reply) {
             Some(_) if self.clock() >= txn.until => {
                 TxnAction::Done(error(Failure::Overloaded.line()))
             }
-            Some(lacked) => self.begin_with(txn, lacked, host),
+            Some(missing) => self.begin_with(txn, missing, host),
             None => TxnAction::Done(reply),
         }
     }
@@ -396,44 +398,45 @@ impl Connection {
     fn begin_with(
         &mut self,
         txn: &mut CrossGroupTxn,
-        lacked: Lacked,
+        missing: Lacked,
         host: &dyn Host,
     ) -> TxnAction {
-        if !lacked.keys.is_empty() && host.cross_slot() == CrossSlot::Refuse {
+        if !missing.keys.is_empty() && host.cross_slot() == CrossSlot::Refuse {
             return TxnAction::Done(error(CROSS_SLOT));
         }
-        txn.keys.extend(lacked.keys);
-        txn.unknown = lacked.scripts;
+        txn.keys.extend(missing.keys);
+        txn.unknown = missing.scripts;
         self.find_scripts(txn, host)
     }
 
     /// Fetches the next script that the coordinator lacks, or starts the write if there is none.
     fn find_scripts(&mut self, txn: &mut CrossGroupTxn, host: &dyn Host) -> TxnAction {
-        let Some(sum) = txn.unknown.pop_first() else { return self.begin_attempt(txn, host) };
+        let Some(sha1) = txn.unknown.pop_first() else { return self.begin_attempt(txn, host) };
         let routing = host.routing_table();
-        let home = routing.owner(txn.home);
+        let coordinator = routing.owner(txn.home);
         let groups = routing.data_groups().map(|(group, _)| group);
-        let others = groups.filter(|group| Some(*group) != home).take(ASKED_MAX).collect();
-        self.find_script(txn, sum, others, host)
+        let groups_left =
+            groups.filter(|group| Some(*group) != coordinator).take(ASKED_MAX).collect();
+        self.find_script(txn, sha1, groups_left, host)
     }
 
     /// Requests a script's source from the next group.
     fn find_script(
         &mut self,
         txn: &mut CrossGroupTxn,
-        sum: Bytes,
-        mut others: Vec<GroupId>,
+        sha1: Bytes,
+        mut groups_left: Vec<GroupId>,
         host: &dyn Host,
     ) -> TxnAction {
-        if let Some(group) = others.pop() {
-            let question = ScriptText { sum: sum.clone() }.into();
-            txn.stage = Stage::Finding(sum, others);
-            return TxnAction::Ask(Target::Group(group), Ask::Read(question));
+        if let Some(group) = groups_left.pop() {
+            let read = ScriptText { sum: sha1.clone() }.into();
+            txn.stage = Stage::Finding(sha1, groups_left);
+            return TxnAction::Ask(Target::Group(group), Ask::Read(read));
         }
         if txn.write.data::<ExecScripts>().is_none() {
             return TxnAction::Done(error(scripts::NO_SCRIPT));
         }
-        txn.write = scripts::with_text(&txn.write, &sum, &scripts::UNKNOWN.into());
+        txn.write = scripts::with_text(&txn.write, &sha1, &scripts::UNKNOWN.into());
         self.find_scripts(txn, host)
     }
 
@@ -460,19 +463,19 @@ impl Connection {
     }
 
     fn begin_attempt(&mut self, txn: &mut CrossGroupTxn, host: &dyn Host) -> TxnAction {
-        if let Some(question) = functions::libraries_of(&txn.write).filter(|_| !txn.has_libraries) {
+        if let Some(read) = functions::libraries_of(&txn.write).filter(|_| !txn.has_libraries) {
             txn.stage = Stage::Learning;
-            let to = Target::Slot(question.slot().unwrap_or_default());
-            return TxnAction::Ask(to, Ask::Read(question));
+            let to = Target::Slot(read.slot().unwrap_or_default());
+            return TxnAction::Ask(to, Ask::Read(read));
         }
         let routing = host.routing_table();
-        let exchange = txn.write.data::<SwapDb>();
-        if let Some(exchange) = exchange {
-            let keys = routing.key_in_each_group(|number| exchange.key(number));
+        let swapdb = txn.write.data::<SwapDb>();
+        if let Some(swapdb) = swapdb {
+            let keys = routing.key_in_each_group(|number| swapdb.key(number));
             txn.keys = keys.into_values().collect();
         }
         // `SWAPDB` goes through 2PC even if one group now owns all slots.
-        let needs_hold = exchange.is_some();
+        let needs_locks = swapdb.is_some();
         let mut groups: BTreeMap<GroupId, Vec<Bytes>> = BTreeMap::new();
         for key in &txn.keys {
             match routing.owner(Slot::of(key)) {
@@ -482,22 +485,31 @@ impl Connection {
         }
         self.cluster.record_writes(groups.keys().copied());
         // The highest-numbered group is the coordinator.
-        let Some((group, own)) = groups.pop_last() else {
-            let home = home_of(&txn.write);
-            return self.submit_to_one_group(txn, home, Target::Slot(home), host);
+        let Some((group, own_keys)) = groups.pop_last() else {
+            let record_slot = home_of(&txn.write);
+            return self.submit_to_one_group(txn, record_slot, Target::Slot(record_slot), host);
         };
-        let home = own.first().map(|key| Slot::of(key)).unwrap_or_default();
-        txn.home = home;
-        if groups.is_empty() && !needs_hold {
-            let is_one = own.iter().all(|key| Slot::of(key) == home);
-            let to = if is_one { Target::Slot(home) } else { Target::Group(group) };
-            return self.submit_to_one_group(txn, home, to, host);
+        let record_slot = own_keys.first().map(|key| Slot::of(key)).unwrap_or_default();
+        txn.home = record_slot;
+        if groups.is_empty() && !needs_locks {
+            let is_single_slot = own_keys.iter().all(|key| Slot::of(key) == record_slot);
+            let to = if is_single_slot { Target::Slot(record_slot) } else { Target::Group(group) };
+            return self.submit_to_one_group(txn, record_slot, to, host);
         }
         let id = TxnId { client: self.request_ids.client(), seq: self.request_ids.next_seq() };
         let deadline = retry_deadline(host);
-        let left = groups.into_iter().rev().collect();
+        let remaining = groups.into_iter().rev().collect();
         let (holders, values) = (Vec::new(), Vec::new());
-        let attempt = Attempt { id, deadline, home, group, own, left, holders, values };
+        let attempt = Attempt {
+            id,
+            deadline,
+            home: record_slot,
+            group,
+            own: own_keys,
+            left: remaining,
+            holders,
+            values,
+        };
         self.prepare_next(txn, attempt, host)
     }
 
@@ -505,7 +517,7 @@ impl Connection {
     fn submit_to_one_group(
         &mut self,
         txn: &mut CrossGroupTxn,
-        home: Slot,
+        record_slot: Slot,
         to: Target,
         host: &dyn Host,
     ) -> TxnAction {
@@ -513,8 +525,8 @@ impl Connection {
             // The caller must resubmit it as a single write under the client's request id.
             return TxnAction::Done(error(Failure::NotHere.line()));
         }
-        (txn.stage, txn.home) = (Stage::Alone, home);
-        match self.request_ids.assign(&txn.write, home, host) {
+        (txn.stage, txn.home) = (Stage::Alone, record_slot);
+        match self.request_ids.assign(&txn.write, record_slot, host) {
             Ok(write) => TxnAction::Ask(to, Ask::Write(write)),
             Err(refusal) => TxnAction::Done(refusal),
         }
@@ -527,18 +539,24 @@ impl Connection {
         mut attempt: Attempt,
         host: &dyn Host,
     ) -> TxnAction {
-        let Attempt { id, home, deadline, .. } = attempt;
+        let Attempt { id, home: record_slot, deadline, .. } = attempt;
         let Some((group, keys)) = attempt.left.pop() else {
             let write = Box::new(txn.for_coordinator(&attempt.own));
-            let (own, held) = (attempt.own.clone(), std::mem::take(&mut attempt.values));
-            let is_rehearsed = scripts::needs_leader(&write);
-            let stamp = txn.stamp.clone();
-            let decision = Decision { id, home, own, held, write, stamp };
-            let step = match is_rehearsed {
+            let (own_keys, held) = (attempt.own.clone(), std::mem::take(&mut attempt.values));
+            let is_speculative = scripts::needs_leader(&write);
+            let request_id = txn.stamp.clone();
+            let decision =
+                Decision { id, home: record_slot, own: own_keys, held, write, stamp: request_id };
+            let step = match is_speculative {
                 true => TxnStep::Rehearse(decision),
                 false => TxnStep::Decide(decision),
             };
-            return match self.request_ids.assign_reserved(&step_of(step), id.seq, deadline, home) {
+            return match self.request_ids.assign_reserved(
+                &step_of(step),
+                id.seq,
+                deadline,
+                record_slot,
+            ) {
                 Ok(write) => {
                     let to = Target::Group(attempt.group);
                     txn.stage = Stage::Deciding(attempt);
@@ -552,17 +570,27 @@ impl Connection {
         let unread = txn.write.unread_keys();
         let unread = keys.iter().filter(|key| unread.contains(key)).cloned().collect();
         let frees = txn.write.only_frees(host.log_time());
-        let has_record = |stamp: &RequestId| keys.iter().any(|key| Slot::of(key) == stamp.slot);
-        let (held, stamp) = (keys.clone(), txn.stamp.clone().filter(has_record));
-        let step = TxnStep::Hold { id, home, deadline, keys: held, unread, watched, frees, stamp };
+        let has_record =
+            |request_id: &RequestId| keys.iter().any(|key| Slot::of(key) == request_id.slot);
+        let (held, request_id) = (keys.clone(), txn.stamp.clone().filter(has_record));
+        let step = TxnStep::Hold {
+            id,
+            home: record_slot,
+            deadline,
+            keys: held,
+            unread,
+            watched,
+            frees,
+            stamp: request_id,
+        };
         let slot = keys.first().map(|key| Slot::of(key)).unwrap_or_default();
         // A transaction without locks may be parked behind other requests for its slot, if it needs
         // only one slot here.
-        let is_one = keys.iter().all(|key| Slot::of(key) == slot);
+        let is_single_slot = keys.iter().all(|key| Slot::of(key) == slot);
         // The key of a `SWAPDB` stands for its group. Following its slot to another group would
         // lock that group twice, and leave the first group unlocked.
         let may_follow_slot = txn.write.data::<SwapDb>().is_none();
-        let to = match attempt.holders.is_empty() && is_one && may_follow_slot {
+        let to = match attempt.holders.is_empty() && is_single_slot && may_follow_slot {
             true => Target::Slot(slot),
             false => Target::Group(group),
         };
@@ -589,7 +617,7 @@ impl Connection {
         answer: Answer,
         host: &dyn Host,
     ) -> TxnAction {
-        let then = match answer {
+        let after_unlock = match answer {
             Answer::Reply(reply @ (Reply::NilArray | Reply::Error(_))) => {
                 attempt.holders.pop();
                 AfterUnlock::Answer(reply)
@@ -623,7 +651,7 @@ impl Connection {
                 }
             }
         };
-        self.give_up(txn, attempt, then, host)
+        self.give_up(txn, attempt, after_unlock, host)
     }
 
     /// Handles the coordinator's answer to the commit. After a commit, the coordinator unlocks the
@@ -658,11 +686,11 @@ impl Connection {
         &mut self,
         txn: &mut CrossGroupTxn,
         attempt: Attempt,
-        then: AfterUnlock,
+        after_unlock: AfterUnlock,
         host: &dyn Host,
     ) -> TxnAction {
         self.request_ids.complete(attempt.id.seq);
-        self.release(txn, attempt, then, host)
+        self.release(txn, attempt, after_unlock, host)
     }
 
     /// Unlocks the next participant's keys without writing them.
@@ -670,11 +698,11 @@ impl Connection {
         &mut self,
         txn: &mut CrossGroupTxn,
         mut attempt: Attempt,
-        then: AfterUnlock,
+        after_unlock: AfterUnlock,
         host: &dyn Host,
     ) -> TxnAction {
         let Some((group, keys)) = attempt.holders.pop() else {
-            return match then {
+            return match after_unlock {
                 AfterUnlock::Again => self.begin_again(txn, host),
                 AfterUnlock::Answer(reply) => TxnAction::Done(reply),
             };
@@ -684,10 +712,10 @@ impl Connection {
         let step = TxnStep::Release { id: attempt.id, keys, record: None };
         match self.request_ids.assign(&step_of(step), slot, host) {
             Ok(write) => {
-                txn.stage = Stage::Releasing(attempt, then);
+                txn.stage = Stage::Releasing(attempt, after_unlock);
                 TxnAction::Ask(Target::Group(group), Ask::Write(write))
             }
-            Err(_) => self.release(txn, attempt, then, host),
+            Err(_) => self.release(txn, attempt, after_unlock, host),
         }
     }
 }

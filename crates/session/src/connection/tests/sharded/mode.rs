@@ -18,7 +18,7 @@ fn scope(mut client: Client) -> (usize, &'static str) {
 }
 
 #[test]
-fn the_port_decides_whether_a_client_sees_the_whole_store() {
+fn port_determines_keyspace_view() {
     for first in ["PING", "READONLY", "CLUSTER SLOTS"] {
         let mut ordinary = Client::with(with_cluster_ports());
         ordinary.reply(first);
@@ -31,13 +31,13 @@ fn the_port_decides_whether_a_client_sees_the_whole_store() {
 }
 
 #[test]
-fn without_a_cluster_port_the_connections_own_commands_decide() {
+fn commands_determine_view_without_cluster_port() {
     assert_eq!(scope(plain()), (3, "standalone"));
     assert_eq!(scope(asked()), (1, "cluster"));
 }
 
 #[test]
-fn the_slot_map_and_moved_name_the_cluster_port_of_nodes_that_have_one() {
+fn slot_map_advertises_cluster_port() {
     let mut client = Client::with(with_cluster_ports());
     let nodes = client.reply("CLUSTER NODES");
     assert!(nodes.contains("10.0.0.1:7160@") && nodes.contains("10.0.0.2:7000@"), "{nodes}");
@@ -68,7 +68,7 @@ fn standalone_mode_refuses_cluster_commands() {
 }
 
 #[test]
-fn cluster_mode_treats_every_connection_as_a_cluster_client() {
+fn cluster_mode_applies_to_all_clients() {
     let mut client = Client::with(FakeHost { redis_mode: RedisMode::Cluster, ..host() });
     assert_eq!(client.reply("SET a 1"), "-MOVED 15495 10.0.0.3:7000\r\n");
     assert_eq!(scope(client), (1, "cluster"));

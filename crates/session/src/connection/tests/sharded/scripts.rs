@@ -11,12 +11,12 @@ fn lacks_key(key: &'static str) -> Reply {
     Lacked { keys: [key.into()].into(), ..Lacked::default() }.reply()
 }
 
-fn lacks_script(sum: &str) -> Reply {
-    Lacked { scripts: [sum.to_owned().into()].into(), ..Lacked::default() }.reply()
+fn lacks_script(sha1: &str) -> Reply {
+    Lacked { scripts: [sha1.to_owned().into()].into(), ..Lacked::default() }.reply()
 }
 
 #[test]
-fn all_groups_learn_of_a_script() {
+fn script_commands_reach_all_groups() {
     let mut client = plain();
     for (command, replies, expected) in [
         ("SCRIPT LOAD x", [bulk("sum"), bulk("sum"), bulk("sum")], "$3\r\nsum\r\n"),
@@ -37,10 +37,10 @@ fn all_groups_learn_of_a_script() {
         ),
     ] {
         client.send(command);
-        let asks = client.asks();
-        let homes = [0, 5461, 10923].map(|first| Target::Slot(slot(first)));
-        assert_eq!(asks.iter().map(|(_, to, _)| *to).collect::<Vec<_>>(), homes, "{command}");
-        for ((ticket, ..), reply) in asks.into_iter().zip(replies) {
+        let requests = client.asks();
+        let targets = [0, 5461, 10923].map(|first| Target::Slot(slot(first)));
+        assert_eq!(requests.iter().map(|(_, to, _)| *to).collect::<Vec<_>>(), targets, "{command}");
+        for ((ticket, ..), reply) in requests.into_iter().zip(replies) {
             client.answer(ticket, reply);
         }
         assert_eq!(client.output(), expected, "{command}");
@@ -48,58 +48,58 @@ fn all_groups_learn_of_a_script() {
 }
 
 #[test]
-fn a_script_that_names_no_keys_runs_where_it_asks_for_one() {
+fn keyless_script_moves_to_the_key_owner() {
     let mut client = plain();
     client.send("EVAL x 0");
     let first = client.writes().remove(0);
     client.answer(0, lacks_key("a"));
     assert_eq!(client.requests[0].to, Target::Slot(slot(A)));
-    let (ticket, again) = (client.requests[0].ticket, client.writes().remove(0));
-    assert_eq!((again.slot, again.seq), (slot(A), first.seq.next()));
+    let (ticket, retry) = (client.requests[0].ticket, client.writes().remove(0));
+    assert_eq!((retry.slot, retry.seq), (slot(A), first.seq.next()));
     assert_eq!(client.output(), "");
     client.answer(ticket, Reply::Integer(5));
     assert_eq!(client.output(), ":5\r\n");
 }
 
 #[test]
-fn a_script_that_asks_for_a_key_of_another_group_gets_it() {
+fn undeclared_key_triggers_two_phase_commit() {
     let mut client = plain();
     client.send("EVAL x 1 a");
     client.writes();
     client.answer(0, lacks_key("b"));
-    let (ticket, to, hold) = client.one_ask();
+    let (ticket, to, prepare) = client.one_ask();
     assert_eq!(to, Target::Slot(slot(B)));
-    let Parsed::Write(Write::Joint { step }) = hold else { panic!("{hold:?}") };
+    let Parsed::Write(Write::Joint { step }) = prepare else { panic!("{prepare:?}") };
     assert!(matches!(*step, TxnStep::Hold { keys, .. } if keys == ["b"]));
     client.answer(ticket, Values(vec![None]).reply());
-    let (ticket, to, decide) = client.one_ask();
+    let (ticket, to, commit) = client.one_ask();
     assert_eq!(to, Target::Group(GroupId(3)));
-    let Parsed::Write(Write::Joint { step }) = decide else { panic!("{decide:?}") };
+    let Parsed::Write(Write::Joint { step }) = commit else { panic!("{commit:?}") };
     assert!(matches!(*step, TxnStep::Rehearse(_)));
     client.answer(ticket, Reply::Integer(5));
     assert_eq!(client.output(), ":5\r\n");
 }
 
 #[test]
-fn a_script_that_one_group_does_not_know_comes_from_another() {
-    let sum = "a".repeat(40);
+fn missing_script_is_fetched_from_another_group() {
+    let sha1 = "a".repeat(40);
     for (texts, expected) in [
         (&[bulk("text")][..], "+OK\r\n".to_owned()),
         (&[Reply::Nil, bulk("text")], "+OK\r\n".to_owned()),
         (&[Reply::Nil, Reply::Nil], format!("-{NO_SCRIPT}\r\n")),
     ] {
         let mut client = plain();
-        client.send(&format!("EVALSHA {sum} 1 a"));
+        client.send(&format!("EVALSHA {sha1} 1 a"));
         client.writes();
-        client.answer(0, lacks_script(&sum));
+        client.answer(0, lacks_script(&sha1));
         for text in texts {
-            let asks = client.asks();
-            let [(ticket, Target::Group(_), _)] = asks[..] else { panic!("{asks:?}") };
+            let requests = client.asks();
+            let [(ticket, Target::Group(_), _)] = requests[..] else { panic!("{requests:?}") };
             client.answer(ticket, text.clone());
         }
         if expected.starts_with('+') {
-            let (ticket, again) = (client.requests[0].ticket, client.writes().remove(0));
-            assert_eq!(again.slot, Slot::of(b"a"));
+            let (ticket, retry) = (client.requests[0].ticket, client.writes().remove(0));
+            assert_eq!(retry.slot, Slot::of(b"a"));
             client.answer(ticket, Reply::Ok);
         }
         assert_eq!(client.output(), expected);
@@ -107,13 +107,13 @@ fn a_script_that_one_group_does_not_know_comes_from_another() {
 }
 
 #[test]
-fn a_script_that_others_follow_is_not_sent_again() {
+fn pipelined_script_is_not_retried() {
     let mut client = plain();
-    let sum = "a".repeat(40);
-    client.send(&format!("EVALSHA {sum} 1 a"));
+    let sha1 = "a".repeat(40);
+    client.send(&format!("EVALSHA {sha1} 1 a"));
     client.send("SET a 1");
     client.writes();
-    client.answer(0, lacks_script(&sum));
+    client.answer(0, lacks_script(&sha1));
     client.answer(1, Reply::Ok);
     assert_eq!(client.output(), format!("-{NO_SCRIPT}\r\n+OK\r\n"));
     client.send("EVAL x 1 a");
@@ -125,7 +125,7 @@ fn a_script_that_others_follow_is_not_sent_again() {
 }
 
 #[test]
-fn an_error_that_a_script_returns_is_its_reply() {
+fn script_error_is_not_retried() {
     let mut client = plain();
     client.send(&format!("EVALSHA {} 1 a", "a".repeat(40)));
     client.writes();
@@ -136,25 +136,25 @@ fn an_error_that_a_script_returns_is_its_reply() {
 
 /// The coordinator has the first script, another group has the second, and no group has the third.
 #[test]
-fn a_transaction_gets_the_scripts_that_its_group_lacks_and_no_others() {
+fn exec_fetches_only_missing_scripts() {
     let [known, elsewhere, nowhere] = ["a", "b", "c"].map(|digit| digit.repeat(40));
     let mut client = plain();
     client.send("MULTI");
-    for sum in [&known, &elsewhere, &nowhere] {
-        client.send(&format!("EVALSHA {sum} 1 a"));
+    for sha1 in [&known, &elsewhere, &nowhere] {
+        client.send(&format!("EVALSHA {sha1} 1 a"));
     }
     client.send("EXEC");
     client.output();
     let (ticket, ..) = client.one_ask();
-    let lacked = [&elsewhere, &nowhere].map(|sum| sum.clone().into());
-    client.answer(ticket, Lacked { scripts: lacked.into(), ..Lacked::default() }.reply());
+    let missing = [&elsewhere, &nowhere].map(|sha1| sha1.clone().into());
+    client.answer(ticket, Lacked { scripts: missing.into(), ..Lacked::default() }.reply());
     for text in [bulk("text"), Reply::Nil, Reply::Nil] {
         let (ticket, to, _) = client.one_ask();
         assert!(matches!(to, Target::Group(_)), "{to:?}");
         client.answer(ticket, text);
     }
-    let (ticket, _, again) = client.one_ask();
-    let Some(exec) = again.data::<ExecScripts>() else { panic!("{again:?}") };
+    let (ticket, _, retry) = client.one_ask();
+    let Some(exec) = retry.data::<ExecScripts>() else { panic!("{retry:?}") };
     let sources =
         exec.commands.iter().map(|command| command.data::<Eval>().unwrap().source.clone());
     let expected =

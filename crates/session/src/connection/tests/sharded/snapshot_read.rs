@@ -10,10 +10,10 @@ fn integers(numbers: &[i64]) -> Reply {
 
 impl Client {
     /// Answers each part of the round with replies, and one version per key.
-    fn answer_shares(&mut self, mut share: impl FnMut(&[Bytes]) -> (Vec<Reply>, i64)) {
+    fn answer_shares(&mut self, mut respond: impl FnMut(&[Bytes]) -> (Vec<Reply>, i64)) {
         for (ticket, _, parsed) in self.asks() {
             let keys: Vec<Bytes> = parsed.keys().into_iter().cloned().collect();
-            let (replies, version) = share(&keys);
+            let (replies, version) = respond(&keys);
             let versions = integers(&vec![version; keys.len()]);
             self.answer(
                 ticket,
@@ -37,7 +37,7 @@ impl Client {
 }
 
 #[test]
-fn each_group_is_asked_once_and_then_for_its_versions() {
+fn reads_then_validates_each_group() {
     let mut client = plain();
     client.send("MGET a b d a");
     assert_eq!(client.requests.len(), 2, "a and d are in one group");
@@ -48,7 +48,7 @@ fn each_group_is_asked_once_and_then_for_its_versions() {
 }
 
 #[test]
-fn one_group_has_one_state_to_answer_from() {
+fn single_group_skips_validation() {
     let mut client = plain();
     client.send("EXISTS a d");
     client.answer_shares(|_| (vec![Reply::Integer(2)], 1));
@@ -56,7 +56,7 @@ fn one_group_has_one_state_to_answer_from() {
 }
 
 #[test]
-fn what_has_changed_is_read_again_and_at_last_held() {
+fn repeated_conflicts_fall_back_to_locking() {
     let mut client = plain();
     client.send("EXISTS a b");
     assert!(client.send("MGET a b"), "reads do not wait for each other");
@@ -76,7 +76,7 @@ fn what_has_changed_is_read_again_and_at_last_held() {
 }
 
 #[test]
-fn a_group_without_the_slot_has_each_slot_looked_for() {
+fn unserved_slot_splits_by_slot() {
     for failure in [Failure::NotHere, Failure::ReplyTooLarge] {
         let mut client = plain();
         client.send("EXISTS a b d");
@@ -93,7 +93,7 @@ fn a_group_without_the_slot_has_each_slot_looked_for() {
 }
 
 #[test]
-fn a_transaction_that_only_reads_is_a_read() {
+fn read_only_exec_is_a_snapshot_read() {
     for (version, expected) in [(7, "*3\r\n$1\r\nx\r\n+PONG\r\n:5\r\n"), (8, "*-1\r\n")] {
         let mut client = plain();
         client.send("WATCH b");
@@ -114,18 +114,18 @@ fn a_transaction_that_only_reads_is_a_read() {
 }
 
 #[test]
-fn a_failure_is_the_reply() {
+fn part_failure_fails_the_read() {
     let mut client = plain();
     client.send("MGET a b");
-    let asks = client.asks();
-    client.fail(asks[0].0, Failure::Unavailable);
+    let requests = client.asks();
+    client.fail(requests[0].0, Failure::Unavailable);
     assert_eq!(client.output(), format!("-{}\r\n", Failure::Unavailable.line()));
-    client.fail(asks[1].0, Failure::Unavailable);
+    client.fail(requests[1].0, Failure::Unavailable);
     assert_eq!(client.output(), "");
 }
 
 #[test]
-fn a_command_that_needs_all_values_gets_them_and_is_carried_out_here() {
+fn gateway_executes_on_fetched_values() {
     // `LCS` is quadratic, so this value is too large to process on the gateway.
     let long = "my text".to_owned() + &"x".repeat(5 << 10);
     for (other, expected) in [("my text", Some("$5\r\nmy te\r\n")), (&long, None)] {

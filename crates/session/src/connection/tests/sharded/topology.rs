@@ -34,7 +34,7 @@ fn every_routed_command_waits() {
 }
 
 #[test]
-fn a_transaction_fails_as_a_whole_when_the_wait_times_out() {
+fn timeout_discards_the_transaction() {
     let mut client = just_started();
     client.reply("MULTI");
     assert_eq!(client.reply("SET a 1"), "+QUEUED\r\n");
@@ -46,7 +46,7 @@ fn a_transaction_fails_as_a_whole_when_the_wait_times_out() {
 }
 
 #[test]
-fn a_script_that_is_overtaken_by_sharding_may_be_retried() {
+fn script_overtaken_by_sharding_is_retryable() {
     let mut client = Client::with(FakeHost::default());
     client.send("EVAL return 2 a b");
     let (ticket, ..) = client.one_ask();

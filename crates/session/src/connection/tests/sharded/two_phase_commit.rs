@@ -58,7 +58,7 @@ impl Client {
 }
 
 #[test]
-fn the_last_group_decides_with_the_values_of_the_others() {
+fn highest_group_coordinates() {
     for command in ["MSET a 1 b 2", "RENAME b a", "COPY a b", "BITOP OR a b"] {
         let mut client = plain();
         assert!(client.send(command));
@@ -73,7 +73,7 @@ fn the_last_group_decides_with_the_values_of_the_others() {
 }
 
 #[test]
-fn values_that_nobody_asks_for_stay_where_they_are() {
+fn unread_values_are_not_transferred() {
     for (command, unread, frees) in [
         ("DEL a b", &["b"][..], true),
         ("MSET a 1 b 2", &["b"], false),
@@ -85,11 +85,11 @@ fn values_that_nobody_asks_for_stay_where_they_are() {
         let mut client = plain();
         client.send(command);
         let (.., step) = client.step();
-        let TxnStep::Hold { unread: found, frees: is_freeing, .. } = step else {
+        let TxnStep::Hold { unread: actual, frees: is_freeing, .. } = step else {
             panic!("{step:?}")
         };
         assert_eq!(
-            (&found[..], is_freeing),
+            (&actual[..], is_freeing),
             (&unread.iter().map(|key| Bytes::from(*key)).collect::<Vec<_>>()[..], frees),
             "{command}"
         );
@@ -97,7 +97,7 @@ fn values_that_nobody_asks_for_stay_where_they_are() {
 }
 
 #[test]
-fn keys_of_one_group_need_no_second_one() {
+fn single_group_skips_two_phase_commit() {
     let mut client = plain();
     client.send("MSET a 1 d 2");
     let (ticket, to, parsed) = client.one_ask();
@@ -108,7 +108,7 @@ fn keys_of_one_group_need_no_second_one() {
 }
 
 #[test]
-fn what_is_held_is_released_if_nothing_can_be_decided() {
+fn rejected_commit_unlocks_participants() {
     let mut client = plain();
     client.send("MSET a 1 b 2");
     client.hold();
@@ -121,7 +121,7 @@ fn what_is_held_is_released_if_nothing_can_be_decided() {
 }
 
 #[test]
-fn what_may_be_decided_stays_held() {
+fn in_doubt_commit_keeps_locks() {
     let mut client = plain();
     client.send("MSET a 1 b 2");
     client.hold();
@@ -133,7 +133,7 @@ fn what_may_be_decided_stays_held() {
 
 /// This happens when the participant's leader crashes.
 #[test]
-fn a_group_of_which_nobody_knows_whether_it_holds_its_keys_is_asked_again() {
+fn in_doubt_prepare_is_retried() {
     let mut client = plain();
     client.send("MSET a 1 b 2");
     let (ticket, ..) = client.step();
@@ -152,7 +152,7 @@ fn a_group_of_which_nobody_knows_whether_it_holds_its_keys_is_asked_again() {
 }
 
 #[test]
-fn a_decision_that_came_too_late_is_made_anew() {
+fn fenced_commit_is_retried() {
     let mut client = plain();
     client.send("MSET a 1 b 2");
     let first = client.hold();
@@ -164,13 +164,13 @@ fn a_decision_that_came_too_late_is_made_anew() {
 }
 
 #[test]
-fn watched_keys_are_compared_where_they_are() {
+fn participants_validate_watched_keys() {
     let mut client = plain();
     client.send("WATCH a b");
-    let asks = client.asks();
-    assert_eq!(asks.len(), 2);
+    let requests = client.asks();
+    assert_eq!(requests.len(), 2);
     assert!(!client.send("MULTI"), "the versions are not known yet");
-    for (ticket, _, parsed) in asks {
+    for (ticket, _, parsed) in requests {
         let version = if parsed.keys() == ["b"] { 7 } else { 5 };
         client.answer(ticket, Reply::Array(vec![Reply::Integer(version)]));
     }
@@ -191,7 +191,7 @@ fn done() -> Reply {
 }
 
 #[test]
-fn a_write_whose_slots_have_moved_gets_another_number_only_if_it_was_not_carried_out() {
+fn in_doubt_write_is_resolved_before_retry() {
     for (command, failure, answer, expected) in [
         ("MSET a 1 d 2", Failure::NotHere, done(), Some("+OK\r\n")),
         ("MSET a 1 d 2", Failure::NotHere, Reply::Integer(WITHDRAWN), None),
@@ -221,7 +221,7 @@ fn a_write_whose_slots_have_moved_gets_another_number_only_if_it_was_not_carried
 }
 
 #[test]
-fn nothing_spans_slots_if_the_setting_forbids_it() {
+fn cross_slot_refuse_rejects_commands() {
     for commands in [
         &["MSET a 1 b 2"][..],
         &["RENAME a b"],
@@ -243,7 +243,7 @@ fn nothing_spans_slots_if_the_setting_forbids_it() {
 }
 
 #[test]
-fn a_script_gets_no_key_of_another_slot_if_the_setting_forbids_it() {
+fn cross_slot_refuse_rejects_undeclared_keys() {
     let mut client = plain();
     client.host.cross_slot = CrossSlot::Refuse;
     client.send("EVAL x 1 a");
@@ -262,15 +262,15 @@ fn stamped(host: &FakeHost) -> (StampedWrite, Request) {
     assert_eq!(StampedWrite::target(&write, &host.routing_table), None);
     let client = ClientId { incarnation: Incarnation(5), boot: 1, connection: 1 };
     let (seq, deadline, digest) = (Seq(3), LogTime(1 << 40), 9);
-    let stamp = Stamp { client, seq, low: seq, deadline, slot: slot(B), digest };
+    let request_id = Stamp { client, seq, low: seq, deadline, slot: slot(B), digest };
     let (session, mut requests) = (ClientId { boot: 2, ..client }, Vec::new());
     let limits = ConnectionLimits::default();
-    let begun = StampedWrite::begin(session, (write, stamp), limits, host, &mut requests);
-    (begun, requests.pop().expect("a request"))
+    let txn = StampedWrite::begin(session, (write, request_id), limits, host, &mut requests);
+    (txn, requests.pop().expect("a request"))
 }
 
 #[test]
-fn a_stamped_transaction_that_was_carried_out_gets_its_reply() {
+fn committed_native_txn_returns_its_reply() {
     let (host, reply) = (host(), Reply::Array(vec![Reply::Ok]));
     let (mut write, request) = stamped(&host);
     assert!(write.result().is_none());
@@ -282,7 +282,7 @@ fn a_stamped_transaction_that_was_carried_out_gets_its_reply() {
 }
 
 #[test]
-fn the_failure_of_a_stamped_transaction_is_told_as_one() {
+fn native_txn_reports_failure() {
     let host = host();
     let (mut write, request) = stamped(&host);
     let failed = Answer::Failed(Failure::Overloaded);
