@@ -255,8 +255,8 @@ impl ShortText {
 impl std::fmt::Write for ShortText {
     fn write_str(&mut self, text: &str) -> std::fmt::Result {
         let end = self.len + text.len();
-        let room = self.bytes.get_mut(self.len..end).ok_or(std::fmt::Error)?;
-        room.copy_from_slice(text.as_bytes());
+        let dest = self.bytes.get_mut(self.len..end).ok_or(std::fmt::Error)?;
+        dest.copy_from_slice(text.as_bytes());
         self.len = end;
         Ok(())
     }
@@ -268,15 +268,15 @@ mod tests {
 
     #[track_caller]
     fn check(write: impl Fn(&mut Encoder<'_, Vec<u8>>), resp2: &str, resp3: &str) {
-        for (protocol, expect) in [(Protocol::Resp2, resp2), (Protocol::Resp3, resp3)] {
+        for (protocol, expected) in [(Protocol::Resp2, resp2), (Protocol::Resp3, resp3)] {
             let mut out = Vec::new();
             write(&mut Encoder::new(&mut out, protocol));
-            assert_eq!(String::from_utf8_lossy(&out), expect, "{protocol:?}");
+            assert_eq!(String::from_utf8_lossy(&out), expected, "{protocol:?}");
         }
     }
 
     #[test]
-    fn types_of_both_versions_look_the_same() {
+    fn common_types_encode_identically() {
         let same = |write: fn(&mut Encoder<'_, Vec<u8>>), text| check(write, text, text);
         same(|r| r.ok(), "+OK\r\n");
         same(|r| r.simple("PONG"), "+PONG\r\n");
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn types_of_resp3_fall_back_as_in_redis() {
+    fn resp3_types_downgrade_like_redis() {
         check(|r| r.null(), "$-1\r\n", "_\r\n");
         check(|r| r.null_array(), "*-1\r\n", "_\r\n");
         check(|r| r.map(3), "*6\r\n", "%3\r\n");
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_end_in_a_message_cannot_fake_a_second_reply() {
+    fn line_breaks_cannot_inject_replies() {
         check(|r| r.error("ERR a\r\n+OK"), "-ERR a  +OK\r\n", "-ERR a  +OK\r\n");
         check(|r| r.simple("a\nb"), "+a b\r\n", "+a b\r\n");
     }

@@ -10,21 +10,21 @@ use crate::ProtocolError;
 /// any other escaped byte literally. `'…'` supports only `\'`. An opening quote may appear within a
 /// word, but a closing quote must be followed by whitespace or the end of the line.
 pub(crate) fn split(line: &Bytes, args: &mut Vec<Bytes>) -> Result<(), ProtocolError> {
-    let mut at = 0;
+    let mut pos = 0;
     loop {
-        while line.get(at).is_some_and(|byte| is_blank(*byte)) {
-            at += 1;
+        while line.get(pos).is_some_and(|byte| is_blank(*byte)) {
+            pos += 1;
         }
-        if at >= line.len() {
+        if pos >= line.len() {
             return Ok(());
         }
-        let start = at;
-        while line.get(at).is_some_and(|byte| !ends_plain_run(*byte)) {
-            at += 1;
+        let start = pos;
+        while line.get(pos).is_some_and(|byte| !ends_plain_run(*byte)) {
+            pos += 1;
         }
-        match line.get(at) {
-            Some(b'"' | b'\'') => args.push(quoted_word(line, start, &mut at)?),
-            _ => args.push(line.slice(start..at)),
+        match line.get(pos) {
+            Some(b'"' | b'\'') => args.push(quoted_word(line, start, &mut pos)?),
+            _ => args.push(line.slice(start..pos)),
         }
     }
 }
@@ -45,13 +45,13 @@ fn ends_plain_run(byte: u8) -> bool {
 
 /// Parses a word with a quoted part. `line[start..*at]` is its unquoted prefix, and the opening
 /// quote is at `*at`.
-fn quoted_word(line: &[u8], start: usize, at: &mut usize) -> Result<Bytes, ProtocolError> {
-    let mut word = line[start..*at].to_vec();
-    let quote = line[*at];
-    *at += 1;
+fn quoted_word(line: &[u8], start: usize, pos: &mut usize) -> Result<Bytes, ProtocolError> {
+    let mut word = line[start..*pos].to_vec();
+    let quote = line[*pos];
+    *pos += 1;
     loop {
-        let rest = &line[*at..];
-        let (byte, used) = match *rest {
+        let rest = &line[*pos..];
+        let (byte, consumed) = match *rest {
             [] => return Err(ProtocolError::UnbalancedQuotes),
             [end, ..] if end == quote => break,
             [b'\\', b'\'', ..] if quote == b'\'' => (b'\'', 2),
@@ -62,10 +62,10 @@ fn quoted_word(line: &[u8], start: usize, at: &mut usize) -> Result<Bytes, Proto
             [byte, ..] => (byte, 1),
         };
         word.push(byte);
-        *at += used;
+        *pos += consumed;
     }
-    *at += 1;
-    match line.get(*at) {
+    *pos += 1;
+    match line.get(*pos) {
         Some(byte) if !is_blank(*byte) => Err(ProtocolError::UnbalancedQuotes),
         _ => Ok(word.into()),
     }
@@ -105,13 +105,13 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(line: &str, expect: &[&[u8]]) {
-        assert_eq!(words(line).expect(line), expect, "{line}");
+    fn check(line: &str, expected: &[&[u8]]) {
+        assert_eq!(words(line).expect(line), expected, "{line}");
     }
 
     // The expected results were recorded from Redis 7.0.15.
     #[test]
-    fn words_are_split_as_redis_splits_them() {
+    fn splits_words_like_redis() {
         check("", &[]);
         check("  PING \t", &[b"PING"]);
         check("GET a", &[b"GET", b"a"]);
@@ -124,14 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn escapes_are_read_as_redis_reads_them() {
+    fn parses_escapes_like_redis() {
         check("ECHO \"a\\x41\\n\\q\\xzz\"", &[b"ECHO", b"aA\nqxzz"]);
         check("ECHO \"\\\"\\\\\\t\\b\\a\\r\"", &[b"ECHO", b"\"\\\t\x08\x07\r"]);
         check("ECHO 'a\\'b\\n'", &[b"ECHO", b"a'b\\n"]);
     }
 
     #[test]
-    fn unbalanced_quotes_are_refused() {
+    fn rejects_unbalanced_quotes() {
         for line in
             ["ECHO \"a", "ECHO 'a", "ECHO \"a\"b", "ECHO 'a'b", "a\"b c\"d", "\"a\\\"", "\"\\"]
         {

@@ -39,21 +39,21 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
 /// assert_eq!(kontiki_resp::format_integer(-7, &mut buffer), b"-7");
 /// ```
 pub fn format_integer(value: i64, buffer: &mut [u8; DECIMAL_BYTES_MAX]) -> &[u8] {
-    let mut at = buffer.len();
+    let mut pos = buffer.len();
     let mut rest = value.unsigned_abs();
     loop {
-        at -= 1;
-        buffer[at] = b'0' + (rest % 10) as u8;
+        pos -= 1;
+        buffer[pos] = b'0' + (rest % 10) as u8;
         rest /= 10;
         if rest == 0 {
             break;
         }
     }
     if value < 0 {
-        at -= 1;
-        buffer[at] = b'-';
+        pos -= 1;
+        buffer[pos] = b'-';
     }
-    &buffer[at..]
+    &buffer[pos..]
 }
 
 #[cfg(test)]
@@ -61,25 +61,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_are_read_as_redis_reads_them() {
+    fn parses_integers_like_redis() {
         let check =
-            |text: &str, expect| assert_eq!(parse_integer(text.as_bytes()), expect, "{text}");
+            |text: &str, expected| assert_eq!(parse_integer(text.as_bytes()), expected, "{text}");
         check("0", Some(0));
         check("10", Some(10));
         check("-1", Some(-1));
         check("9223372036854775807", Some(i64::MAX));
         check("-9223372036854775808", Some(i64::MIN));
-        for wrong in
+        for invalid in
             ["", "-", "-0", "+1", "01", "00", " 1", "1 ", "1a", "--1", "0x1", "9223372036854775808"]
         {
-            check(wrong, None);
+            check(invalid, None);
         }
         check("-9223372036854775809", None);
         check("100000000000000000000", None);
     }
 
     #[test]
-    fn integers_are_written_as_the_standard_library_writes_them() {
+    fn formats_integers_like_std() {
         for value in [0, 1, 9, 10, 99, 100, 12345, i64::MAX, i64::MIN, -1, -10] {
             let mut buffer = [0; DECIMAL_BYTES_MAX];
             assert_eq!(format_integer(value, &mut buffer), value.to_string().as_bytes());

@@ -186,15 +186,15 @@ impl ReplyParser {
         if !b"+-:$*_,#(%~>|!=".contains(&kind) {
             return Err(ReplyError::UnknownType(kind).into());
         }
-        let feed = buffer[self.searched..].iter().position(|byte| *byte == b'\n');
-        let Some(feed) = feed.map(|offset| self.searched + offset) else {
+        let newline = buffer[self.searched..].iter().position(|byte| *byte == b'\n');
+        let Some(newline) = newline.map(|offset| self.searched + offset) else {
             self.searched = buffer.len();
             self.within_bytes(buffer.len())?;
             return Err(Stop::Incomplete);
         };
         self.searched = 0;
-        self.count(feed + 1)?;
-        let line = buffer.split_to(feed + 1).freeze();
+        self.count(newline + 1)?;
+        let line = buffer.split_to(newline + 1).freeze();
         let [_, text @ .., b'\r', b'\n'] = &line[..] else {
             return Err(ReplyError::Malformed(kind).into());
         };
@@ -264,12 +264,12 @@ impl ReplyParser {
     fn begin(
         &mut self,
         kind: AggregateKind,
-        items_each: usize,
+        items_per_entry: usize,
         byte: u8,
         text: &[u8],
     ) -> Result<Option<Reply>, Stop> {
         let len = parse_length(text).ok_or(ReplyError::Malformed(byte))?;
-        let missing = len.checked_mul(items_each).ok_or(ReplyError::TooManyElements)?;
+        let missing = len.checked_mul(items_per_entry).ok_or(ReplyError::TooManyElements)?;
         self.elements = self.elements.saturating_add(missing);
         if self.elements > self.limits.elements_max {
             return Err(ReplyError::TooManyElements.into());
@@ -310,8 +310,8 @@ impl ReplyParser {
         }
     }
 
-    fn within_bytes(&self, more: usize) -> Result<(), Stop> {
-        match self.bytes.saturating_add(more) > self.limits.bytes_max {
+    fn within_bytes(&self, extra_bytes: usize) -> Result<(), Stop> {
+        match self.bytes.saturating_add(extra_bytes) > self.limits.bytes_max {
             true => Err(ReplyError::TooManyBytes.into()),
             false => Ok(()),
         }

@@ -266,8 +266,8 @@ impl RequestParser {
         Ok(end)
     }
 
-    fn go_to(&mut self, at: usize, state: ParserState) {
-        self.at = at;
+    fn go_to(&mut self, pos: usize, state: ParserState) {
+        self.at = pos;
         self.state = state;
     }
 

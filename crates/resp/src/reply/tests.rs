@@ -21,15 +21,15 @@ fn parse_in_pieces<'a>(
 }
 
 #[track_caller]
-fn check(input: &str, expect: &[Reply]) {
-    let got = parse_in_pieces(ReplyLimits::default(), [input.as_bytes()]);
-    assert_eq!(got, (expect.to_vec(), None), "{input:?}");
+fn check(input: &str, expected: &[Reply]) {
+    let actual = parse_in_pieces(ReplyLimits::default(), [input.as_bytes()]);
+    assert_eq!(actual, (expected.to_vec(), None), "{input:?}");
 }
 
 #[track_caller]
-fn check_error(input: &str, expect: ReplyError) {
-    let got = parse_in_pieces(ReplyLimits::default(), [input.as_bytes()]);
-    assert_eq!(got.1, Some(expect), "{input:?}");
+fn check_error(input: &str, expected: ReplyError) {
+    let actual = parse_in_pieces(ReplyLimits::default(), [input.as_bytes()]);
+    assert_eq!(actual.1, Some(expected), "{input:?}");
 }
 
 fn bulk(text: &str) -> Reply {
@@ -37,7 +37,7 @@ fn bulk(text: &str) -> Reply {
 }
 
 #[test]
-fn every_type_is_read() {
+fn parses_every_type() {
     check("+OK\r\n", &[Reply::Simple("OK".into())]);
     check("-ERR no\r\n", &[Reply::Error("ERR no".into())]);
     check("!6\r\nERR no\r\n", &[Reply::Error("ERR no".into())]);
@@ -71,7 +71,7 @@ fn attributes_are_dropped() {
 }
 
 #[test]
-fn malformed_replies_are_refused() {
+fn rejects_malformed_replies() {
     check_error("PING\r\n", ReplyError::UnknownType(b'P'));
     check_error(":1x\r\n", ReplyError::Malformed(b':'));
     check_error(":+-1\r\n", ReplyError::Malformed(b':'));
@@ -87,7 +87,7 @@ fn malformed_replies_are_refused() {
 }
 
 #[test]
-fn replies_have_limits() {
+fn enforces_limits() {
     let limits = ReplyLimits { depth_max: 2, elements_max: 4, bytes_max: 32 };
     let error = |input: &str| parse_in_pieces(limits, [input.as_bytes()]).1;
     assert_eq!(error("*1\r\n*1\r\n:1\r\n"), None);
@@ -106,15 +106,15 @@ fn replies_have_limits() {
 }
 
 #[test]
-fn an_error_is_final() {
+fn error_is_permanent() {
     let mut parser = ReplyParser::default();
-    let expect = ReplyParse::Invalid(ReplyError::UnknownType(b'x'));
-    assert_eq!(parser.parse(&mut "x".into()), expect);
-    assert_eq!(parser.parse(&mut "+OK\r\n".into()), expect);
+    let expected = ReplyParse::Invalid(ReplyError::UnknownType(b'x'));
+    assert_eq!(parser.parse(&mut "x".into()), expected);
+    assert_eq!(parser.parse(&mut "+OK\r\n".into()), expected);
 }
 
 #[test]
-fn a_claimed_count_reserves_little() {
+fn announced_count_reserves_bounded_memory() {
     let mut parser = ReplyParser::default();
     assert_eq!(parser.parse(&mut "*16777216\r\n".into()), ReplyParse::Incomplete);
     assert!(parser.open[0].items.capacity() <= ITEMS_RESERVED_MAX);
@@ -127,7 +127,7 @@ fn feeding_byte_by_byte_takes_linear_time() {
     let bulk = format!("$1000000\r\n{text}\r\n");
     let array = format!("*200000\r\n{}", ":1\r\n".repeat(200_000));
     for input in [simple, bulk, array] {
-        let got = parse_in_pieces(ReplyLimits::default(), input.as_bytes().chunks(1));
-        assert_eq!((got.0.len(), got.1), (1, None));
+        let actual = parse_in_pieces(ReplyLimits::default(), input.as_bytes().chunks(1));
+        assert_eq!((actual.0.len(), actual.1), (1, None));
     }
 }

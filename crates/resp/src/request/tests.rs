@@ -35,22 +35,22 @@ fn parse(input: &[u8]) -> Outcome {
 }
 
 #[track_caller]
-fn check(input: &str, expect: &[&[&str]]) {
-    let expect: Vec<Vec<Bytes>> = expect
+fn check(input: &str, expected: &[&[&str]]) {
+    let expected: Vec<Vec<Bytes>> = expected
         .iter()
         .map(|request| request.iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect())
         .collect();
-    assert_eq!(parse(input.as_bytes()), Outcome { requests: expect, error: None }, "{input:?}");
+    assert_eq!(parse(input.as_bytes()), Outcome { requests: expected, error: None }, "{input:?}");
 }
 
 #[track_caller]
-fn check_error(input: impl AsRef<[u8]>, expect: &str) {
+fn check_error(input: impl AsRef<[u8]>, expected: &str) {
     let error = parse(input.as_ref()).error.expect("an error");
-    assert_eq!(error.to_string(), format!("ERR Protocol error: {expect}"));
+    assert_eq!(error.to_string(), format!("ERR Protocol error: {expected}"));
 }
 
 #[test]
-fn arrays_of_bulk_strings_are_requests() {
+fn parses_bulk_string_arrays() {
     check("*1\r\n$4\r\nPING\r\n", &[&["PING"]]);
     check("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$0\r\n\r\n", &[&["SET", "k", ""]]);
     check("*2\r\n$4\r\nECHO\r\n$4\r\na\r\nb\r\n", &[&["ECHO", "a\r\nb"]]);
@@ -58,12 +58,12 @@ fn arrays_of_bulk_strings_are_requests() {
 }
 
 #[test]
-fn requests_can_be_pipelined_and_mixed_with_inline_ones() {
+fn parses_pipelined_and_inline_requests() {
     check("PING\r\n*1\r\n$4\r\nQUIT\r\nECHO a\n", &[&["PING"], &["QUIT"], &["ECHO", "a"]]);
 }
 
 #[test]
-fn empty_requests_are_passed_over() {
+fn skips_empty_requests() {
     for empty in ["*0\r\n", "*-1\r\n", "*-5\r\n", "\r\n", "\n", "  \r\n", "\n\r\n\n"] {
         check(&format!("{empty}PING\r\n"), &[&["PING"]]);
         check(&format!("{empty}*1\r\n$4\r\nPING\r\n"), &[&["PING"]]);
@@ -72,35 +72,35 @@ fn empty_requests_are_passed_over() {
 
 // Redis 7.0.15 gives the same results for every input of the next four tests.
 #[test]
-fn a_wrong_number_of_arguments_is_refused() {
+fn rejects_invalid_argument_count() {
     for count in ["", "abc", "+1", "01", " 1", "-0", "2147483648", "9223372036854775808", "1\nx"] {
         check_error(format!("*{count}\r\n"), "invalid multibulk length");
     }
 }
 
 #[test]
-fn a_wrong_length_is_refused() {
+fn rejects_invalid_bulk_length() {
     for length in ["", "-1", "-0", "abc", "+4", "04", "536870913", "9223372036854775808"] {
         check_error(format!("*1\r\n${length}\r\nPING\r\n"), "invalid bulk length");
     }
 }
 
 #[test]
-fn an_argument_must_be_a_bulk_string() {
+fn rejects_non_bulk_argument() {
     check_error("*1\r\n:1\r\n", "expected '$', got ':'");
     check_error("*1\r\n\r\n", "expected '$', got ' '");
     check_error("*2\r\n$4\r\nECHO\r\n+a\r\n", "expected '$', got '+'");
 }
 
 #[test]
-fn line_ends_are_not_looked_at_closely() {
+fn terminators_are_not_validated() {
     check("*1\r\n$4\r\nPINGxxPING\r\n", &[&["PING"], &["PING"]]);
     check("*1\rX$4\rXPING\r\n", &[&["PING"]]);
     check("PING\r\r\n", &[&["PING"]]);
 }
 
 #[test]
-fn lines_have_a_limit() {
+fn rejects_overlong_lines() {
     let long = |start: &str, byte: &str, count| format!("{start}{}", byte.repeat(count));
     check_error(long("", "x", 65_537), "too big inline request");
     check_error(long("*", "1", 65_536), "too big mbulk count string");
@@ -112,14 +112,14 @@ fn lines_have_a_limit() {
 }
 
 #[test]
-fn unbalanced_quotes_are_refused_and_what_came_before_is_kept() {
+fn unbalanced_quotes_keep_earlier_requests() {
     let outcome = parse(b"PING\r\nECHO \"a\r\n");
     assert_eq!(outcome.requests.len(), 1);
     assert_eq!(outcome.error, Some(ProtocolError::UnbalancedQuotes));
 }
 
 #[test]
-fn a_client_without_password_gets_little_room() {
+fn unauthenticated_client_has_lower_limits() {
     let outcome = |input: &str| {
         let mut parser = RequestParser::default();
         parser.set_authenticated(false);
@@ -132,7 +132,7 @@ fn a_client_without_password_gets_little_room() {
 }
 
 #[test]
-fn limits_can_be_set() {
+fn enforces_custom_limits() {
     let limits =
         RequestLimits { args_max: 3, bulk_bytes_max: 8, request_bytes_max: 40, line_bytes_max: 10 };
     let error =
@@ -146,17 +146,17 @@ fn limits_can_be_set() {
 }
 
 #[test]
-fn an_error_is_final() {
+fn error_is_permanent() {
     let mut parser = RequestParser::default();
     let mut args = Vec::new();
-    let expect = RequestParse::Invalid(ProtocolError::InvalidMultibulkLength);
-    assert_eq!(parser.parse(&mut "*x\r\n".into(), &mut args), expect);
-    assert_eq!(parser.parse(&mut "PING\r\n".into(), &mut args), expect);
+    let expected = RequestParse::Invalid(ProtocolError::InvalidMultibulkLength);
+    assert_eq!(parser.parse(&mut "*x\r\n".into(), &mut args), expected);
+    assert_eq!(parser.parse(&mut "PING\r\n".into(), &mut args), expected);
     assert!(args.is_empty());
 }
 
 #[test]
-fn what_is_missing_of_an_argument_is_known() {
+fn reports_missing_bytes() {
     let mut parser = RequestParser::default();
     let mut buffer = BytesMut::from("*1\r\n$100\r\nabc");
     assert_eq!(parser.bytes_missing(&buffer), 0);
@@ -165,7 +165,7 @@ fn what_is_missing_of_an_argument_is_known() {
 }
 
 #[test]
-fn a_claimed_count_or_length_reserves_nothing() {
+fn announced_sizes_reserve_nothing() {
     let mut parser = RequestParser::default();
     let mut buffer = BytesMut::from("*1048576\r\n$16777216\r\n");
     let (capacity, mut args) = (buffer.capacity(), Vec::new());
@@ -176,10 +176,10 @@ fn a_claimed_count_or_length_reserves_nothing() {
 #[test]
 fn arguments_are_slices_of_one_buffer() {
     let mut buffer = BytesMut::from("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n");
-    let place = buffer.as_ptr() as usize;
+    let base = buffer.as_ptr() as usize;
     let mut args = Vec::new();
     assert_eq!(RequestParser::default().parse(&mut buffer, &mut args), RequestParse::Request);
-    let offsets: Vec<_> = args.iter().map(|arg| arg.as_ptr() as usize - place).collect();
+    let offsets: Vec<_> = args.iter().map(|arg| arg.as_ptr() as usize - base).collect();
     assert_eq!(offsets, [8, 17]);
 }
 
@@ -199,7 +199,7 @@ fn feeding_byte_by_byte_takes_linear_time() {
 }
 
 #[test]
-fn cutting_the_stream_anywhere_changes_nothing() {
+fn fragmentation_does_not_change_the_result() {
     let streams: &[&[u8]] = &[
         b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$3\r\na\rb\r\nPING\r\n*0\r\n*-1\r\n\r\n*1\r\n$4\r\nQUIT\r\n",
         b"ECHO \"a b\\x41\" 'c'\r\n*2\r\n$3\r\nGET\r\n:1\r\n",

@@ -47,9 +47,9 @@ pub fn from_tokens(tokens: &[&[u8]], choices: &[u8]) -> Vec<u8> {
 }
 
 /// Returns the contents of the files in a corpus directory, sorted by name.
-pub fn files(folder: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus").join(folder);
-    let entries = std::fs::read_dir(&folder).expect("the corpus is part of the crate");
+pub fn files(dir: &str) -> Vec<Vec<u8>> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/corpus").join(dir);
+    let entries = std::fs::read_dir(&dir).expect("the corpus is part of the crate");
     let mut paths: Vec<_> = entries.map(|entry| entry.expect("readable").path()).collect();
     paths.sort();
     paths.iter().map(|path| std::fs::read(path).expect("readable")).collect()

@@ -19,7 +19,7 @@ type Replies = (Vec<Reply>, Option<ReplyError>);
 fn requests(stream: &[u8], piece: usize, authenticated: bool) -> Requests {
     let (mut parser, mut buffer) = (RequestParser::new(REQUEST_LIMITS), BytesMut::new());
     parser.set_authenticated(authenticated);
-    let (mut args, mut found) = (Vec::new(), Vec::new());
+    let (mut args, mut parsed) = (Vec::new(), Vec::new());
     for piece in stream.chunks(piece) {
         buffer.extend_from_slice(piece);
         loop {
@@ -27,29 +27,29 @@ fn requests(stream: &[u8], piece: usize, authenticated: bool) -> Requests {
                 RequestParse::Incomplete => break,
                 RequestParse::Request => {
                     assert!(!args.is_empty(), "a request without a name");
-                    found.push(args.clone());
+                    parsed.push(args.clone());
                 }
-                RequestParse::Invalid(error) => return (found, Some(error)),
+                RequestParse::Invalid(error) => return (parsed, Some(error)),
             }
         }
     }
-    (found, None)
+    (parsed, None)
 }
 
 fn replies(stream: &[u8], piece: usize) -> Replies {
     let (mut parser, mut buffer) = (ReplyParser::new(REPLY_LIMITS), BytesMut::new());
-    let mut found = Vec::new();
+    let mut parsed = Vec::new();
     for piece in stream.chunks(piece) {
         buffer.extend_from_slice(piece);
         loop {
             match parser.parse(&mut buffer) {
                 ReplyParse::Incomplete => break,
-                ReplyParse::Reply(reply) => found.push(reply),
-                ReplyParse::Invalid(error) => return (found, Some(error)),
+                ReplyParse::Reply(reply) => parsed.push(reply),
+                ReplyParse::Invalid(error) => return (parsed, Some(error)),
             }
         }
     }
-    (found, None)
+    (parsed, None)
 }
 
 fn check_requests(stream: &[u8]) {
@@ -71,11 +71,11 @@ fn check_replies(stream: &[u8]) {
 
 /// Runs `check` on every prefix of `stream`, and on single-byte mutations at every position.
 fn mutate(stream: &[u8], check: fn(&[u8])) {
-    for at in 0..stream.len() {
-        check(&stream[..at]);
-        for byte in [0, b'\r', b'\n', b'-', b'0', b'9', b'$', b'*', b'"', 0xff, stream[at] ^ 1] {
+    for index in 0..stream.len() {
+        check(&stream[..index]);
+        for byte in [0, b'\r', b'\n', b'-', b'0', b'9', b'$', b'*', b'"', 0xff, stream[index] ^ 1] {
             let mut mutated = stream.to_vec();
-            mutated[at] = byte;
+            mutated[index] = byte;
             check(&mutated);
         }
     }
@@ -109,7 +109,7 @@ fn fuzz_replies_made_of_tokens() {
 #[test]
 fn committed_request_corpus_and_its_mutations() {
     let inputs = corpus::files("requests");
-    assert!(inputs.len() >= 8, "the corpus is gone");
+    assert!(inputs.len() >= 8, "the corpus is missing");
     for input in inputs {
         check_requests(&input);
         mutate(&input, check_requests);
@@ -119,7 +119,7 @@ fn committed_request_corpus_and_its_mutations() {
 #[test]
 fn committed_reply_corpus_and_its_mutations() {
     let inputs = corpus::files("replies");
-    assert!(inputs.len() >= 8, "the corpus is gone");
+    assert!(inputs.len() >= 8, "the corpus is missing");
     for input in inputs {
         check_replies(&input);
         mutate(&input, check_replies);

@@ -113,7 +113,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn requests_come_back(
+    fn requests_round_trip(
         sent in vec(vec(bytes(0..60), 1..6), 0..6),
         lengths in vec(1_usize..40, 1..8),
     ) {
@@ -125,7 +125,7 @@ proptest! {
     }
 
     #[test]
-    fn replies_come_back(sent in vec(reply(), 0..4), lengths in vec(1_usize..40, 1..8)) {
+    fn replies_round_trip(sent in vec(reply(), 0..4), lengths in vec(1_usize..40, 1..8)) {
         let mut stream = Vec::new();
         for reply in &sent {
             encode(reply, &mut Encoder::new(&mut stream, Protocol::Resp3));
@@ -135,7 +135,7 @@ proptest! {
 
     /// RESP2 downgrades types, but preserves the number of replies.
     #[test]
-    fn replies_for_resp2_keep_their_shape(sent in vec(reply(), 0..4)) {
+    fn resp2_preserves_reply_count(sent in vec(reply(), 0..4)) {
         let mut stream = Vec::new();
         for reply in &sent {
             encode(reply, &mut Encoder::new(&mut stream, Protocol::Resp2));
@@ -144,13 +144,13 @@ proptest! {
     }
 
     #[test]
-    fn integers_come_back(value: i64) {
+    fn integers_round_trip(value: i64) {
         prop_assert_eq!(parse_integer(format_integer(value, &mut [0; 20])), Some(value));
     }
 
     #[test]
-    fn only_the_canonical_form_of_an_integer_is_read(text in "[-+0-9 ]{0,21}") {
-        let expect = text.parse::<i64>().ok().filter(|value| value.to_string() == text);
-        prop_assert_eq!(parse_integer(text.as_bytes()), expect);
+    fn only_canonical_integers_parse(text in "[-+0-9 ]{0,21}") {
+        let expected = text.parse::<i64>().ok().filter(|value| value.to_string() == text);
+        prop_assert_eq!(parse_integer(text.as_bytes()), expected);
     }
 }
