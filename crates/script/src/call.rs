@@ -16,7 +16,7 @@ use crate::convert::{Protocol, error, value};
 use crate::failure::{Failure, clipped};
 use crate::memory::Charge;
 use crate::numbers;
-use crate::watch::{Stop, Watch};
+use crate::watchdog::{Stop, Watch};
 
 /// The context in which a script's commands execute, apart from the state.
 pub(crate) struct Calls {

@@ -7,7 +7,7 @@ use mlua::{Lua, LuaString, Result, Table, Value};
 use crate::failure::{clipped, refuse};
 use crate::memory::Charge;
 use crate::numbers;
-use crate::watch::Watch;
+use crate::watchdog::Watch;
 
 /// Maximum nesting depth of a script's return value. Every replica decodes the reply recursively.
 const DEPTH_MAX: usize = 100;

@@ -22,7 +22,7 @@ mod memory;
 mod numbers;
 mod shebang;
 mod vm;
-mod watch;
+mod watchdog;
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -42,9 +42,9 @@ use failure::{Failure, SANDBOX, clipped};
 use functions::Functions;
 use memory::Charge;
 use shebang::Declared;
-use watch::Watch;
+use watchdog::Watch;
 
-pub use watch::{Control, Stop, write_log};
+pub use watchdog::{Control, Stop, write_log};
 
 /// Capacity of the compiled script cache. The cache is cleared when it is full.
 const COMPILED_MAX: usize = 1024;

@@ -3,7 +3,7 @@
 use mlua::{Lua, LuaString, Result};
 
 use crate::vm::BYTES_PER_FUEL;
-use crate::watch::Watch;
+use crate::watchdog::Watch;
 
 /// The weight of bytes that leave the interpreter: commands, messages and the reply. Each is copied
 /// again when it is encoded, into a buffer that grows by doubling.

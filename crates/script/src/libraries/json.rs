@@ -10,7 +10,7 @@ use mlua::{Lua, MultiValue, Result, Table, Value};
 
 use super::{is_given, metered, number};
 use crate::failure::{bad_argument, describe};
-use crate::watch::Watch;
+use crate::watchdog::Watch;
 
 /// The options that a script can set.
 #[derive(Clone, Copy)]

@@ -9,7 +9,7 @@ use super::{is_given, metered, number, push_result, string};
 use crate::failure::{bad_argument, fail};
 use crate::memory::Buffer;
 use crate::numbers::integer;
-use crate::watch::Watch;
+use crate::watchdog::Watch;
 
 /// More deeply nested tables are encoded as nil.
 const DEPTH_MAX: usize = 16;

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use mlua::{BorrowedBytes, FromLua, Function, IntoLuaMulti, Lua, MultiValue, Result, Table, Value};
 
 use crate::failure::{fail, wrong_type};
-use crate::watch::Watch;
+use crate::watchdog::Watch;
 
 /// Maximum number of return values of a function: Lua's `LUAI_MAXCSTACK`.
 const RESULTS_MAX: usize = 8000;

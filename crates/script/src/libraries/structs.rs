@@ -8,7 +8,7 @@ use super::{is_given, metered, number, push_result, string, wrong_type};
 use crate::failure::{bad_argument, fail};
 use crate::memory::Buffer;
 use crate::numbers::integer;
-use crate::watch::Watch;
+use crate::watchdog::Watch;
 
 /// Maximum integer size in bytes.
 const INTEGER_MAX: usize = 32;

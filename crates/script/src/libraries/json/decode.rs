@@ -5,7 +5,7 @@ use mlua::{Lua, Result, Value};
 use super::{DEPTH_MAX, Invalid, Settings};
 use crate::failure::fail;
 use crate::memory::Charge;
-use crate::watch::Watch;
+use crate::watchdog::Watch;
 
 /// Decodes JSON text into a Lua value.
 pub(super) fn decode(lua: &Lua, watch: &Watch, text: &[u8], settings: Settings) -> Result<Value> {

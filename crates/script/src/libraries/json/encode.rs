@@ -6,7 +6,7 @@ use super::{DEPTH_MAX, Invalid, Settings};
 use crate::failure::{fail, type_name};
 use crate::memory::Buffer;
 use crate::numbers;
-use crate::watch::Watch;
+use crate::watchdog::Watch;
 
 /// Encodes a Lua value as JSON.
 pub(super) fn encode(
