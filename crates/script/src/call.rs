@@ -16,11 +16,11 @@ use crate::convert::{Protocol, error, value};
 use crate::failure::{Failure, clipped};
 use crate::memory::Charge;
 use crate::numbers;
-use crate::watchdog::{Stop, Watch};
+use crate::watchdog::{Stop, Watchdog};
 
 /// The context in which a script's commands execute, apart from the state.
 pub(crate) struct Calls {
-    pub(crate) watch: Rc<Watch>,
+    pub(crate) watchdog: Rc<Watchdog>,
     pub(crate) seed: Cell<u64>,
     pub(crate) protocol: Rc<Cell<Protocol>>,
     pub(crate) only_reads: Cell<bool>,
@@ -34,21 +34,21 @@ impl Calls {
     /// Executes a command and returns its reply.
     ///
     /// # Errors
-    /// The command's error reply, if `ends` is set (`redis.call`, as opposed to `redis.pcall`).
+    /// The command's error reply, if `raises` is set (`redis.call`, as opposed to `redis.pcall`).
     pub(crate) fn call(
         &self,
         lua: &Lua,
         args: &MultiValue,
         speculation: &mut Speculation<'_>,
-        ends: bool,
+        raises: bool,
     ) -> Result<Value> {
         // Commands are not charged fuel, and any of them may be slow, so check the limits at each
         // call.
-        self.watch.check()?;
-        let mut charge = Charge::new(lua, &self.watch);
+        self.watchdog.check()?;
+        let mut charge = Charge::new(lua, &self.watchdog);
         let effects = speculation.effect_count();
         let (reply, was_counted) = match words(args, &mut charge)? {
-            Ok(words) => (self.execute(&words, speculation)?, true),
+            Ok(argv) => (self.execute(&argv, speculation)?, true),
             Err(refusal) => (error(refusal.as_bytes()), false),
         };
         if speculation.effect_count() > effects {
@@ -57,13 +57,13 @@ impl Calls {
             drop(charge);
         }
         if let Reply::Error(text) = &reply
-            && ends
+            && raises
         {
             return Err(mlua::Error::external(Failure::Reply(Bytes::copy_from_slice(clipped(
                 text,
             )))));
         }
-        let value = value(lua, &self.watch, &reply, self.protocol.get())?;
+        let value = value(lua, &self.watchdog, &reply, self.protocol.get())?;
         if let (Reply::Error(_), Value::Table(table)) = (&reply, &value)
             && was_counted
         {
@@ -75,51 +75,51 @@ impl Calls {
 
     /// Executes a command. Fails if it needs a key of another group, so that the script is rerun
     /// with that key.
-    fn execute(&self, words: &[Bytes], speculation: &mut Speculation<'_>) -> Result<Reply> {
-        let entry = match find(words) {
+    fn execute(&self, argv: &[Bytes], speculation: &mut Speculation<'_>) -> Result<Reply> {
+        let entry = match find(argv) {
             Ok(entry) => entry,
             Err(refusal) => return Ok(error(refusal.as_bytes())),
         };
         if let Some(user) = &*self.user.borrow()
-            && let Err(denied) = user.check(entry, words)
+            && let Err(denied) = user.check(entry, argv)
         {
-            let why = match denied {
+            let reason = match denied {
                 Denied::Command => "can't run this command or subcommand",
                 Denied::Key(_) | Denied::Option(_) => {
                     "can't access at least one of the keys mentioned in the command arguments"
                 }
                 Denied::Channel(_) => "can't publish to the channel mentioned in the command",
             };
-            return Ok(error(format!("ERR The user executing the script {why}").as_bytes()));
+            return Ok(error(format!("ERR The user executing the script {reason}").as_bytes()));
         }
         if self.only_reads.get() && entry.may_write() {
             return Ok(error(b"ERR Write commands are not allowed from read-only scripts."));
         }
-        if blocks(entry, words) {
+        if blocks(entry, argv) {
             let name = entry.name;
             let line = format!("ERR {name} command is not allowed with BLOCK option from scripts");
             return Ok(error(line.as_bytes()));
         }
-        self.watch.called(self.database.get(), words);
+        self.watchdog.called(self.database.get(), argv);
         if entry.is_local() {
-            return Ok(self.local(entry, words, speculation));
+            return Ok(self.local(entry, argv, speculation));
         }
-        let command = match parse_in(self.database.get(), words, self.random()) {
+        let command = match parse_in(self.database.get(), argv, self.random()) {
             Ok(command) => command,
             Err(reply) => return Ok(reply),
         };
         if speculation.lacks_keys_of(&command) {
-            return Err(self.watch.stop(Stop::With(Bytes::new())));
+            return Err(self.watchdog.stop(Stop::With(Bytes::new())));
         }
         Ok(speculation.carry_out(&command))
     }
 
     /// Executes a command that accesses no keys.
-    fn local(&self, entry: &Entry, words: &[Bytes], speculation: &mut Speculation<'_>) -> Reply {
-        if let Err(refusal) = kontiki_kv::table::check_local_limits(entry, words) {
+    fn local(&self, entry: &Entry, argv: &[Bytes], speculation: &mut Speculation<'_>) -> Reply {
+        if let Err(refusal) = kontiki_kv::table::check_local_limits(entry, argv) {
             return refusal;
         }
-        match (entry.name, &words[1..]) {
+        match (entry.name, &argv[1..]) {
             ("ping", []) => Reply::Simple("PONG"),
             ("ping" | "echo", [text, ..]) => Reply::Bulk(text.clone()),
             ("select", [index]) => self.select(index),
@@ -129,17 +129,17 @@ impl Calls {
                 Reply::Array(vec![number(millis / 1000), number(millis % 1000 * 1000)])
             }
             ("publish" | "spublish", [channel, payload]) => {
-                let said = Emitted {
+                let message = Emitted {
                     is_for_shard: entry.name == "spublish",
                     channel: channel.clone(),
                     payload: payload.clone(),
                 };
-                let receivers = self.watch.receivers(&said);
-                speculation.say(said);
+                let receivers = self.watchdog.receivers(&message);
+                speculation.say(message);
                 Reply::Integer(receivers as i64)
             }
             ("command|count", _) => Reply::Integer(kontiki_kv::table::all().count() as i64),
-            (name, _) if name.ends_with("|help") => lookup(&words[0]).map_or(Reply::Nil, help),
+            (name, _) if name.ends_with("|help") => lookup(&argv[0]).map_or(Reply::Nil, help),
             _ => error(b"ERR This Redis command is not allowed from script"),
         }
     }
@@ -166,13 +166,13 @@ impl Calls {
 }
 
 /// Returns whether the command is an XREAD or XREADGROUP with the BLOCK option.
-fn blocks(entry: &Entry, words: &[Bytes]) -> bool {
+fn blocks(entry: &Entry, argv: &[Bytes]) -> bool {
     let first = match entry.name {
         "xread" => 1,
         "xreadgroup" => 4,
         _ => return false,
     };
-    let mut options = words.iter().skip(first);
+    let mut options = argv.iter().skip(first);
     options
         .find(|word| is_any(word, &["BLOCK", "STREAMS"]))
         .is_some_and(|word| is_any(word, &["BLOCK"]))
@@ -205,18 +205,18 @@ pub(crate) fn words(
 }
 
 /// Looks up the command, and checks its arity and that scripts may call it.
-fn find(words: &[Bytes]) -> std::result::Result<&'static Entry, &'static str> {
+fn find(argv: &[Bytes]) -> std::result::Result<&'static Entry, &'static str> {
     const UNKNOWN: &str = "ERR Unknown Redis command called from script";
     const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
-    let entry = words.first().and_then(|name| lookup(name)).ok_or(UNKNOWN)?;
-    let entry = match words.get(1) {
+    let entry = argv.first().and_then(|name| lookup(name)).ok_or(UNKNOWN)?;
+    let entry = match argv.get(1) {
         // The CLUSTER subcommands that Kontiki lacks all modify the cluster, so Redis disallows
         // them too.
         Some(name) if entry.name == "cluster" => entry.subcommand(name).ok_or(NOT_ALLOWED)?,
         Some(name) if !entry.subcommands.is_empty() => entry.subcommand(name).ok_or(UNKNOWN)?,
         _ => entry,
     };
-    if !entry.accepts(words.len()) {
+    if !entry.accepts(argv.len()) {
         return Err("ERR Wrong number of args calling Redis command from script");
     }
     if entry.is(Flag::Noscript) {

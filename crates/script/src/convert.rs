@@ -7,7 +7,7 @@ use mlua::{Lua, LuaString, Result, Table, Value};
 use crate::failure::{clipped, refuse};
 use crate::memory::Charge;
 use crate::numbers;
-use crate::watchdog::Watch;
+use crate::watchdog::Watchdog;
 
 /// Maximum nesting depth of a script's return value. Every replica decodes the reply recursively.
 const DEPTH_MAX: usize = 100;
@@ -30,19 +30,24 @@ fn line(text: &[u8]) -> Bytes {
 }
 
 /// Converts a reply to a Lua value.
-pub(crate) fn value(lua: &Lua, watch: &Watch, reply: &Reply, protocol: Protocol) -> Result<Value> {
-    watch.spend(1)?;
+pub(crate) fn value(
+    lua: &Lua,
+    watchdog: &Watchdog,
+    reply: &Reply,
+    protocol: Protocol,
+) -> Result<Value> {
+    watchdog.spend(1)?;
     let string = |bytes: &[u8]| Ok(Value::String(lua.create_string(bytes)?));
     let tagged = |tag: &str, value: Value| {
         let table = lua.create_table()?;
         table.raw_set(tag, value)?;
         Ok(Value::Table(table))
     };
-    let is_new = protocol == Protocol::Resp3;
+    let is_resp3 = protocol == Protocol::Resp3;
     let list = |items: &mut dyn Iterator<Item = &Reply>| {
         let table = lua.create_table()?;
-        for (at, item) in items.enumerate() {
-            table.raw_set(at + 1, value(lua, watch, item, protocol)?)?;
+        for (index, item) in items.enumerate() {
+            table.raw_set(index + 1, value(lua, watchdog, item, protocol)?)?;
         }
         Ok(Value::Table(table))
     };
@@ -52,11 +57,11 @@ pub(crate) fn value(lua: &Lua, watch: &Watch, reply: &Reply, protocol: Protocol)
         Reply::Simple(text) => tagged("ok", string(text.as_bytes())?),
         Reply::Status(text) => tagged("ok", string(text)?),
         Reply::Error(text) => tagged("err", string(text)?),
-        Reply::Nil | Reply::NilArray if is_new => Ok(Value::Nil),
+        Reply::Nil | Reply::NilArray if is_resp3 => Ok(Value::Nil),
         Reply::Nil | Reply::NilArray => Ok(Value::Boolean(false)),
         Reply::Integer(number) => Ok(Value::Number(*number as f64)),
         Reply::Bulk(bytes) => string(bytes),
-        Reply::Verbatim(text) if is_new => {
+        Reply::Verbatim(text) if is_resp3 => {
             let table = lua.create_table()?;
             table.raw_set("format", "txt")?;
             table.raw_set("string", string(text)?)?;
@@ -64,40 +69,43 @@ pub(crate) fn value(lua: &Lua, watch: &Watch, reply: &Reply, protocol: Protocol)
         }
         Reply::Verbatim(text) => string(text),
         Reply::Boolean(value) => Ok(Value::Boolean(*value)),
-        Reply::BigNumber(digits) if is_new => tagged("big_number", string(digits)?),
+        Reply::BigNumber(digits) if is_resp3 => tagged("big_number", string(digits)?),
         Reply::BigNumber(digits) => string(digits),
-        Reply::Decimal(digits) if is_new => {
+        Reply::Decimal(digits) if is_resp3 => {
             let number = std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
             tagged("double", Value::Number(number.unwrap_or(f64::NAN)))
         }
         Reply::Decimal(digits) => string(digits),
-        Reply::Double(number) if is_new => tagged("double", Value::Number(*number)),
+        Reply::Double(number) if is_resp3 => tagged("double", Value::Number(*number)),
         Reply::Double(number) => string(kontiki_kv::command::format_f64(*number).as_ref()),
         Reply::Array(items) => list(&mut items.iter()),
-        Reply::Set(items) if is_new => {
+        Reply::Set(items) if is_resp3 => {
             let set = lua.create_table()?;
             for item in items {
-                set.raw_set(value(lua, watch, item, protocol)?, true)?;
+                set.raw_set(value(lua, watchdog, item, protocol)?, true)?;
             }
             tagged("set", Value::Table(set))
         }
         Reply::Set(items) => list(&mut items.iter()),
-        Reply::Map(pairs) | Reply::Keyed(pairs) if is_new => {
+        Reply::Map(pairs) | Reply::Keyed(pairs) if is_resp3 => {
             let map = lua.create_table()?;
             for (key, item) in pairs {
-                map.raw_set(value(lua, watch, key, protocol)?, value(lua, watch, item, protocol)?)?;
+                map.raw_set(
+                    value(lua, watchdog, key, protocol)?,
+                    value(lua, watchdog, item, protocol)?,
+                )?;
             }
             tagged("map", Value::Table(map))
         }
-        Reply::Pairs(pairs) | Reply::Keyed(pairs) if is_new || is_keyed => {
+        Reply::Pairs(pairs) | Reply::Keyed(pairs) if is_resp3 || is_keyed => {
             let table = lua.create_table()?;
-            for (at, (one, two)) in pairs.iter().enumerate() {
-                table.raw_set(at + 1, list(&mut [one, two].into_iter())?)?;
+            for (index, (first, second)) in pairs.iter().enumerate() {
+                table.raw_set(index + 1, list(&mut [first, second].into_iter())?)?;
             }
             Ok(Value::Table(table))
         }
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
-            list(&mut pairs.iter().flat_map(|(one, two)| [one, two]))
+            list(&mut pairs.iter().flat_map(|(first, second)| [first, second]))
         }
     }
 }
@@ -197,9 +205,9 @@ pub(crate) fn cause(value: &Value) -> Vec<u8> {
 }
 
 /// Returns the reply for a script that failed with an error produced by `explain`. If set,
-/// `instead` replaces the error's message.
-pub(crate) fn failure(value: &Value, sum: &[u8], instead: Option<Bytes>) -> Reply {
-    let table = match (value, &instead) {
+/// `replacement` replaces the error's message.
+pub(crate) fn failure(value: &Value, script: &[u8], replacement: Option<Bytes>) -> Reply {
+    let table = match (value, &replacement) {
         (Value::Table(table), _) => table,
         // The message handler could not run, for lack of memory or stack.
         (_, Some(text)) => return error(text),
@@ -210,10 +218,10 @@ pub(crate) fn failure(value: &Value, sum: &[u8], instead: Option<Bytes>) -> Repl
         Ok(Value::String(text)) => text.as_bytes().to_vec(),
         _ => Vec::new(),
     };
-    let mut text = instead.map_or_else(|| field("err"), |text| text.to_vec());
+    let mut text = replacement.map_or_else(|| field("err"), |text| text.to_vec());
     let source = field("source");
     if !source.is_empty() {
-        text.extend_from_slice(&[b" script: ", sum, b", on "].concat());
+        text.extend_from_slice(&[b" script: ", script, b", on "].concat());
         text.extend_from_slice(&source);
         text.push(b'.');
     }

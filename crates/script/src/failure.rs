@@ -40,17 +40,17 @@ impl std::error::Error for Failure {}
 pub(crate) fn fail(lua: &Lua, text: &str) -> Error {
     let is_sandbox =
         lua.inspect_stack(1, |debug| debug.source().source.as_deref() == Some(SANDBOX));
-    let place = lua.inspect_stack(if is_sandbox == Some(true) { 2 } else { 1 }, |debug| {
+    let location = lua.inspect_stack(if is_sandbox == Some(true) { 2 } else { 1 }, |debug| {
         let source = debug.source().short_src.unwrap_or_default().into_owned();
         debug.current_line().map(|line| format!("{source}:{line}: ")).unwrap_or_default()
     });
-    Error::external(Failure::Text(place.unwrap_or_default() + text))
+    Error::external(Failure::Text(location.unwrap_or_default() + text))
 }
 
 /// Returns a "bad argument" error in the format of Lua's own functions.
-pub(crate) fn bad_argument(lua: &Lua, number: usize, what: &str) -> Error {
+pub(crate) fn bad_argument(lua: &Lua, number: usize, reason: &str) -> Error {
     let name = called_as(lua);
-    fail(lua, &format!("bad argument #{number} to '{name}' ({what})"))
+    fail(lua, &format!("bad argument #{number} to '{name}' ({reason})"))
 }
 
 /// Returns the name by which the running function was called.
@@ -65,9 +65,14 @@ fn called_as(lua: &Lua) -> String {
 }
 
 /// Returns a "bad argument" error for an argument of the wrong type.
-pub(crate) fn wrong_type(lua: &Lua, number: usize, wanted: &str, found: Option<&Value>) -> Error {
-    let found = found.map_or("no value", type_name);
-    bad_argument(lua, number, &format!("{wanted} expected, got {found}"))
+pub(crate) fn wrong_type(
+    lua: &Lua,
+    number: usize,
+    expected: &str,
+    actual: Option<&Value>,
+) -> Error {
+    let actual = actual.map_or("no value", type_name);
+    bad_argument(lua, number, &format!("{expected} expected, got {actual}"))
 }
 
 /// Returns Lua's name for a value's type.
@@ -112,7 +117,7 @@ pub(crate) fn failure(error: &Error) -> Failure {
     match error {
         Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => failure(cause),
         Error::ExternalError(other) => match other.downcast_ref::<Failure>() {
-            Some(known) => known.clone(),
+            Some(inner) => inner.clone(),
             None => Failure::Text(other.to_string()),
         },
         Error::RuntimeError(text) | Error::MemoryError(text) => Failure::Text(text.clone()),

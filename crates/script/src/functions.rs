@@ -39,9 +39,9 @@ impl Functions {
         sandbox: (&Table, &mlua::Function, &mlua::Function),
     ) -> Result<Self> {
         let flag = |_: &Lua, name: LuaString| {
-            let at =
+            let bit =
                 FLAGS.iter().position(|flag| name.as_bytes().eq_ignore_ascii_case(flag.as_bytes()));
-            Ok(at.map(|at| 1_u8 << at))
+            Ok(bit.map(|bit| 1_u8 << bit))
         };
         host.raw_set("flag", lua.create_function(flag)?)?;
         let is_name = |_: &Lua, name: LuaString| Ok(is_name(&name.as_bytes()));
@@ -56,28 +56,28 @@ impl Functions {
 impl Engine {
     /// Runs a library's code. Returns the functions that it registered, or its error.
     fn register(&self, chunk: &mlua::Function) -> Result<std::result::Result<Registered, Value>> {
-        let found = self.lua.create_table()?;
-        let prepared = self.functions.prepare_load.call((chunk, &found))?;
+        let entries = self.lua.create_table()?;
+        let prepared = self.functions.prepare_load.call((chunk, &entries))?;
         if let (false, error) = self.call_protected(prepared)? {
             return Ok(Err(error));
         }
         // Charge each copy, since many functions can share one long description.
-        let mut charge = Charge::new(&self.lua, &self.watch);
+        let mut charge = Charge::new(&self.lua, &self.watchdog);
         let mut copy = |text: LuaString| {
             let text = text.as_bytes();
             charge.add_output(text.len()).map(|()| Bytes::copy_from_slice(&text))
         };
-        let function = |made: Result<Table>| {
-            let made = made?;
-            let description: Option<LuaString> = made.raw_get("description")?;
+        let function = |entry: Result<Table>| {
+            let entry = entry?;
+            let description: Option<LuaString> = entry.raw_get("description")?;
             let function = Function {
-                name: copy(made.raw_get("function_name")?)?,
+                name: copy(entry.raw_get("function_name")?)?,
                 description: description.map(&mut copy).transpose()?,
-                flags: made.raw_get("flags")?,
+                flags: entry.raw_get("flags")?,
             };
-            Ok((function, made.raw_get("callback")?))
+            Ok((function, entry.raw_get("callback")?))
         };
-        let registered = found.sequence_values().map(function).collect::<Result<_>>()?;
+        let registered = entries.sequence_values().map(function).collect::<Result<_>>()?;
         charge.retain();
         Ok(Ok(registered))
     }
@@ -89,16 +89,16 @@ impl Engine {
         speculation: &Speculation<'_>,
     ) -> std::result::Result<Rc<Registered>, Reply> {
         self.make_room(Some(speculation))?;
-        if let Some(known) = self.functions.loaded.get(code) {
-            return Ok(Rc::clone(known));
+        if let Some(cached) = self.functions.loaded.get(code) {
+            return Ok(Rc::clone(cached));
         }
         let error = |text: &str, cause: &[u8]| convert::error(&[text.as_bytes(), cause].concat());
         let (_, body) = header(code)?;
         let chunk = self.lua.load(&body[..]).set_name("@user_function");
         let chunk = chunk.set_environment(self.functions.env.clone());
         let chunk = unless_stopped(self.parse(chunk, body.len()), Some(speculation))?
-            .map_err(|failed| error("ERR Error compiling function: ", &message(&failed)))?;
-        let result = self.watch.run(None, || self.register(&chunk));
+            .map_err(|lua_error| error("ERR Error compiling function: ", &message(&lua_error)))?;
+        let result = self.watchdog.run(None, || self.register(&chunk));
         const FAILED: &str = "ERR Error registering functions: ";
         let registered = match unless_stopped(result, Some(speculation))? {
             Ok(Ok(registered)) if registered.is_empty() => {
@@ -106,7 +106,7 @@ impl Engine {
             }
             Ok(Ok(registered)) => Rc::new(registered),
             Ok(Err(value)) => return Err(error(FAILED, &convert::cause(&value))),
-            Err(failed) => return Err(error(FAILED, &message(&failed))),
+            Err(lua_error) => return Err(error(FAILED, &message(&lua_error))),
         };
         if self.functions.loaded.len() >= LOADED_MAX {
             self.functions.loaded.clear();
@@ -129,11 +129,12 @@ impl Engine {
         speculation: &mut Speculation<'_>,
     ) -> std::result::Result<Reply, Reply> {
         let registered = self.registered(&library.code, speculation)?;
-        let is_meant =
-            |(own, _): &&(Function, mlua::Function)| own.name.eq_ignore_ascii_case(&call.function);
+        let matches_name = |(candidate, _): &&(Function, mlua::Function)| {
+            candidate.name.eq_ignore_ascii_case(&call.function)
+        };
         let (function, callback) = registered
             .iter()
-            .find(is_meant)
+            .find(matches_name)
             .ok_or_else(|| convert::error(b"ERR Function not found"))?;
         let only_reads = function.is("no-writes");
         if call.only_reads && !only_reads {

@@ -6,7 +6,7 @@ use kontiki_kv::sha1_hex;
 use kontiki_kv::table::CommandId;
 use mlua::{Lua, LuaString, MultiValue, Result, Table, Value};
 
-use crate::Watch;
+use crate::Watchdog;
 use crate::call::{Calls, words};
 use crate::convert::Protocol;
 use crate::failure::{Failure, SANDBOX, clipped, describe, failure, refuse};
@@ -29,7 +29,7 @@ pub(crate) fn host(lua: &Lua, calls: &Calls, settings: &Settings) -> Result<Tabl
     let (freeze, assign) = vm::freeze_and_assign(lua)?;
     host.raw_set("freeze", freeze)?;
     host.raw_set("assign", assign)?;
-    host.raw_set("libraries", libraries::all(lua, &calls.watch, settings)?)?;
+    host.raw_set("libraries", libraries::all(lua, &calls.watchdog, settings)?)?;
     host.raw_set("text_of", lua.create_function(text_of)?)?;
     let until_zero = |lua: &Lua, text: LuaString| {
         let text = text.as_bytes();
@@ -45,16 +45,16 @@ fn redis(lua: &Lua, calls: &Calls) -> Result<Table> {
     let redis = lua.create_table()?;
     redis.raw_set("REDIS_VERSION", VERSION.0)?;
     redis.raw_set("REDIS_VERSION_NUM", VERSION.1)?;
-    let sum = |lua: &Lua, args: MultiValue| match args.as_slices().0 {
+    let sha1hex = |lua: &Lua, args: MultiValue| match args.as_slices().0 {
         [text] => {
             let text = lua.coerce_string(text.clone())?;
             Ok(text.map_or_else(|| sha1_hex(b""), |text| sha1_hex(&text.as_bytes())))
         }
         _ => Err(refuse("ERR wrong number of arguments")),
     };
-    redis.raw_set("sha1hex", lua.create_function(sum)?)?;
-    let watch = Rc::clone(&calls.watch);
-    redis.raw_set("log", lua.create_function(move |lua, args| log(lua, &watch, &args))?)?;
+    redis.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
+    let watchdog = Rc::clone(&calls.watchdog);
+    redis.raw_set("log", lua.create_function(move |lua, args| log(lua, &watchdog, &args))?)?;
     let protocol = Rc::clone(&calls.protocol);
     let set = move |_: &Lua, args: MultiValue| {
         if args.len() != 1 {
@@ -78,14 +78,14 @@ fn redis(lua: &Lua, calls: &Calls) -> Result<Table> {
         }
     };
     redis.raw_set("set_repl", lua.create_function(set)?)?;
-    let (user, watch) = (Rc::clone(&calls.user), Rc::clone(&calls.watch));
+    let (user, watchdog) = (Rc::clone(&calls.user), Rc::clone(&calls.watchdog));
     let check = move |lua: &Lua, args: MultiValue| {
         if args.is_empty() {
             return Err(refuse(
                 "ERR Please specify at least one argument for this redis.acl_check_cmd() call",
             ));
         }
-        let mut charge = Charge::new(lua, &watch);
+        let mut charge = Charge::new(lua, &watchdog);
         let words = words(&args, &mut charge)?.unwrap_or_default();
         let Some(entry) = CommandId::of(&words).map(CommandId::entry) else {
             return Err(refuse("ERR Invalid command passed to redis.acl_check_cmd()"));
@@ -105,7 +105,7 @@ fn whole(value: Option<&Value>) -> Option<i64> {
 }
 
 /// Implements `redis.log`.
-fn log(lua: &Lua, watch: &Watch, args: &MultiValue) -> Result<()> {
+fn log(lua: &Lua, watchdog: &Watchdog, args: &MultiValue) -> Result<()> {
     let [level, words @ ..] = args.as_slices().0 else {
         return Err(refuse("ERR redis.log() requires two arguments or more."));
     };
@@ -119,14 +119,14 @@ fn log(lua: &Lua, watch: &Watch, args: &MultiValue) -> Result<()> {
         return Err(refuse("ERR Invalid debug level."));
     };
     let mut message = Vec::new();
-    for (at, word) in words.iter().enumerate() {
+    for (index, word) in words.iter().enumerate() {
         // Redis skips arguments that are neither strings nor numbers.
         let Some(word) = lua.coerce_string(word.clone())? else { continue };
-        message.extend((at > 0).then_some(b' '));
+        message.extend((index > 0).then_some(b' '));
         message.extend(word.as_bytes().iter().take(LOG_BYTES_MAX.saturating_sub(message.len())));
     }
     message.truncate(LOG_BYTES_MAX);
-    watch.log(level, escaped(&message));
+    watchdog.log(level, escaped(&message));
     Ok(())
 }
 
@@ -159,9 +159,9 @@ fn text_of(lua: &Lua, value: Value) -> Result<Value> {
 }
 
 /// The message handler: annotates an error with the location of the innermost script function.
-pub(crate) fn explain(lua: &Lua, failed: Value) -> Result<Table> {
-    let explained = lua.create_table()?;
-    let text = match &failed {
+pub(crate) fn explain(lua: &Lua, error_value: Value) -> Result<Table> {
+    let annotated = lua.create_table()?;
+    let text = match &error_value {
         Value::Table(table) => match table.raw_get("err")? {
             Value::String(text) => clipped(&text.as_bytes()).to_vec(),
             _ => b"ERR unknown error".to_vec(),
@@ -172,23 +172,23 @@ pub(crate) fn explain(lua: &Lua, failed: Value) -> Result<Table> {
         },
         other => [b"ERR ", &describe(other)[..]].concat(),
     };
-    explained.raw_set("err", lua.create_string(text)?)?;
+    annotated.raw_set("err", lua.create_string(text)?)?;
     for level in 1..LEVELS_MAX {
-        let found = lua.inspect_stack(level, |debug| {
+        let frame = lua.inspect_stack(level, |debug| {
             let source = debug.source();
             let name = source.source.unwrap_or_default().into_owned();
-            let is_own = matches!(&name[..], "=[C]" | "=(tail call)" | SANDBOX);
+            let is_internal = matches!(&name[..], "=[C]" | "=(tail call)" | SANDBOX);
             let line = debug.current_line().unwrap_or_default();
-            (!is_own).then(|| format!("{name}:{line}"))
+            (!is_internal).then(|| format!("{name}:{line}"))
         });
-        match found {
+        match frame {
             Some(None) => {}
-            Some(Some(place)) => {
-                explained.raw_set("source", place)?;
+            Some(Some(location)) => {
+                annotated.raw_set("source", location)?;
                 break;
             }
             None => break,
         }
     }
-    Ok(explained)
+    Ok(annotated)
 }

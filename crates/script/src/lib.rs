@@ -42,7 +42,7 @@ use failure::{Failure, SANDBOX, clipped};
 use functions::Functions;
 use memory::Charge;
 use shebang::Declared;
-use watchdog::Watch;
+use watchdog::Watchdog;
 
 pub use watchdog::{Control, Stop, write_log};
 
@@ -91,7 +91,7 @@ pub struct Engine {
     compiled: HashMap<Bytes, (Function, Declared)>,
     functions: Functions,
     settings: libraries::Settings,
-    watch: Rc<Watch>,
+    watchdog: Rc<Watchdog>,
     calls: Calls,
     /// Whether [`Engine::batch`] is running.
     is_in_batch: bool,
@@ -103,14 +103,14 @@ impl Engine {
     /// # Errors
     /// There is not enough memory.
     pub fn new(seed: u64, control: impl Control + 'static) -> Result<Self, Error> {
-        Self::with_watch(seed, Rc::new(Watch::new(control)))
+        Self::with_watchdog(seed, Rc::new(Watchdog::new(control)))
     }
 
-    fn with_watch(seed: u64, watch: Rc<Watch>) -> Result<Self, Error> {
+    fn with_watchdog(seed: u64, watchdog: Rc<Watchdog>) -> Result<Self, Error> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::default())?;
         let calls = Calls {
-            watch: Rc::clone(&watch),
+            watchdog: Rc::clone(&watchdog),
             seed: Cell::new(seed),
             protocol: Rc::new(Cell::new(Protocol::Resp2)),
             only_reads: Cell::new(false),
@@ -125,7 +125,7 @@ impl Engine {
         let (globals, prepare, seal): (Table, Function, Function) = sandbox.call(&host)?;
         let functions = Functions::new(&lua, &host, (&globals, &prepare, &seal))?;
         lua.set_globals(globals)?;
-        // `watch` enforces the real limit. But `mlua` only expects allocations to fail, and
+        // `watchdog` enforces the real limit. But `mlua` only expects allocations to fail, and
         // protects the calls that make them, if it has a limit of its own.
         lua.set_memory_limit(usize::MAX)?;
         Ok(Self {
@@ -136,7 +136,7 @@ impl Engine {
             compiled: HashMap::new(),
             functions,
             settings,
-            watch,
+            watchdog,
             calls,
             is_in_batch: false,
         })
@@ -146,7 +146,7 @@ impl Engine {
     /// charged until `work` returns. Wrap a whole [`Speculation`] in this call, since it retains
     /// them for that long.
     pub fn batch<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
-        self.watch.release_all();
+        self.watchdog.release_all();
         self.is_in_batch = true;
         let result = work(self);
         self.is_in_batch = false;
@@ -156,12 +156,12 @@ impl Engine {
     /// Returns a script's compiled function, from the cache if possible.
     fn function(
         &mut self,
-        sum: &Bytes,
+        sha1: &Bytes,
         text: &[u8],
         speculation: Option<&Speculation<'_>>,
     ) -> Result<(Function, Declared), Reply> {
-        if let Some(known) = self.compiled.get(sum) {
-            return Ok(known.clone());
+        if let Some(cached) = self.compiled.get(sha1) {
+            return Ok(cached.clone());
         }
         let (body, declared) = shebang::read(text)?;
         let chunk = self.lua.load(body).set_name("@user_script");
@@ -174,13 +174,13 @@ impl Engine {
             self.compiled.clear();
         }
         // Copy the digest, since it may be a slice of a large request.
-        self.compiled.insert(Bytes::copy_from_slice(sum), (function.clone(), declared));
+        self.compiled.insert(Bytes::copy_from_slice(sha1), (function.clone(), declared));
         Ok((function, declared))
     }
 
     /// Compiles `bytes` bytes of source code under the limits. The VM never loads bytecode.
     fn parse(&self, chunk: Chunk<'_>, bytes: usize) -> (Result<Function, Error>, Option<Stop>) {
-        self.watch.run(None, || {
+        self.watchdog.run(None, || {
             vm::refuel((bytes.min(UNTIMED_SOURCE_BYTES) * FUEL_PER_SOURCE_BYTE) as u32);
             chunk.into_function()
         })
@@ -196,16 +196,16 @@ impl Engine {
             return Err(Reply::Nil);
         }
         if !self.is_in_batch {
-            self.watch.release_all();
+            self.watchdog.release_all();
         }
         let used = || self.lua.used_memory() + self.functions.loaded_bytes;
-        let max = self.watch.memory_max();
+        let max = self.watchdog.memory_max();
         if used() <= max / 2 || self.lua.gc_collect().is_ok() && used() <= max / 4 {
             return Ok(());
         }
         // Start over with a fresh interpreter. Compiled scripts and library variables are only
         // caches.
-        let fresh = Self::with_watch(self.calls.random(), Rc::clone(&self.watch));
+        let fresh = Self::with_watchdog(self.calls.random(), Rc::clone(&self.watchdog));
         let fresh = fresh.map_err(|error| error_reply(&error))?;
         *self = Self { is_in_batch: self.is_in_batch, ..fresh };
         Ok(())
@@ -214,26 +214,26 @@ impl Engine {
     /// Charges an error reply to the batch, since a transaction can have thousands of long ones.
     fn retain_error(&self, reply: Reply) -> Reply {
         if let Reply::Error(text) = &reply {
-            self.watch.retain(text.len() * memory::OUTPUT_WEIGHT);
+            self.watchdog.retain(text.len() * memory::OUTPUT_WEIGHT);
         }
         reply
     }
 
     fn eval(&mut self, script: &Eval, speculation: &mut Speculation<'_>) -> Result<Reply, Reply> {
         self.make_room(Some(speculation))?;
-        let (sum, text) = match &script.source {
+        let (sha1, text) = match &script.source {
             Source::Text(text) => (sha1_hex(text).into(), text.clone()),
-            Source::Known(sum) => {
-                let Some(text) = speculation.script(sum) else {
-                    speculation.lacks_script(sum);
+            Source::Known(sha1) => {
+                let Some(text) = speculation.script(sha1) else {
+                    speculation.lacks_script(sha1);
                     return Err(convert::error(NO_SCRIPT.as_bytes()));
                 };
-                (sum.clone(), text)
+                (sha1.clone(), text)
             }
         };
-        let (function, declared) = self.function(&sum, &text, Some(speculation))?;
+        let (function, declared) = self.function(&sha1, &text, Some(speculation))?;
         if matches!(script.source, Source::Text(_)) {
-            speculation.note_script(&text, &sum);
+            speculation.note_script(&text, &sha1);
         }
         if script.only_reads && declared == Declared::MayWrite {
             return Err(convert::error(NOT_READ_ONLY));
@@ -243,10 +243,10 @@ impl Engine {
         } else if declared == Declared::MayWrite {
             speculation.require_memory()?;
         }
-        let task = Task {
+        let invocation = Task {
             function: &function,
             prepare: &self.prepare,
-            name: &sum,
+            name: &sha1,
             keys: &script.keys,
             args: &script.args,
             only_reads: script.only_reads || declared == Declared::OnlyReads,
@@ -254,18 +254,19 @@ impl Engine {
             user: &script.user,
             call: None,
         };
-        Ok(self.run_task(&task, speculation).0)
+        Ok(self.run_task(&invocation, speculation).0)
     }
 
     /// Runs a script or a function. Returns its reply, and whether a limit or a kill interrupted
     /// it.
-    fn run_task(&self, task: &Task<'_>, speculation: &mut Speculation<'_>) -> (Reply, bool) {
+    fn run_task(&self, invocation: &Task<'_>, speculation: &mut Speculation<'_>) -> (Reply, bool) {
         self.calls.protocol.set(Protocol::Resp2);
-        self.calls.only_reads.set(task.only_reads);
-        self.calls.database.set(task.database);
-        *self.calls.user.borrow_mut() = task.user.as_ref().map(users::of_script);
+        self.calls.only_reads.set(invocation.only_reads);
+        self.calls.database.set(invocation.database);
+        *self.calls.user.borrow_mut() = invocation.user.as_ref().map(users::of_script);
         self.settings.reset(self.calls.random());
-        let (result, stop) = self.watch.run(task.call, || self.execute(task, speculation));
+        let (result, stop) =
+            self.watchdog.run(invocation.call, || self.execute(invocation, speculation));
         let stop = match stop {
             Some(Stop::Later) => {
                 speculation.put_off();
@@ -275,57 +276,57 @@ impl Engine {
             None => None,
         };
         // An empty error stops a script that will be re-executed.
-        let is_ended = stop.as_ref().is_some_and(|error| !error.is_empty());
+        let is_interrupted = stop.as_ref().is_some_and(|error| !error.is_empty());
         let failure = match (result, stop) {
             (Ok(Ok(reply)), None) => return (reply, false),
-            (Ok(Err(value)), stop) => convert::failure(&value, task.name, stop),
+            (Ok(Err(value)), stop) => convert::failure(&value, invocation.name, stop),
             (_, Some(text)) => convert::error(&text),
             (Err(error), None) => error_reply(&error),
         };
-        if is_ended {
+        if is_interrupted {
             speculation.cancel(failure.clone());
         }
-        (self.retain_error(failure), is_ended)
+        (self.retain_error(failure), is_interrupted)
     }
 
     /// Returns the script's reply, or its error as annotated by [`host::explain`].
     fn execute(
         &self,
-        task: &Task<'_>,
+        invocation: &Task<'_>,
         speculation: &mut Speculation<'_>,
     ) -> Result<Result<Reply, Value>, Error> {
-        let Self { lua, calls, watch, .. } = self;
+        let Self { lua, calls, watchdog, .. } = self;
         let list = |items: &[Bytes]| {
             let list = lua.create_table_with_capacity(items.len(), 0)?;
-            for (at, item) in items.iter().enumerate() {
-                watch.spend(1)?;
-                list.raw_set(at + 1, lua.create_string(item)?)?;
+            for (index, item) in items.iter().enumerate() {
+                watchdog.spend(1)?;
+                list.raw_set(index + 1, lua.create_string(item)?)?;
             }
             Ok::<_, Error>(list)
         };
-        let (keys, args) = (list(task.keys)?, list(task.args)?);
+        let (keys, args) = (list(invocation.keys)?, list(invocation.args)?);
         let speculation = RefCell::new(speculation);
         let (is_ok, value) = lua.scope(|scope| {
-            let call = |ends| {
+            let call = |raises| {
                 let speculation = &speculation;
                 scope.create_function(move |lua, args: MultiValue| {
                     let speculation = &mut **speculation.borrow_mut();
-                    let value = calls.call(lua, &args, speculation, ends);
+                    let value = calls.call(lua, &args, speculation, raises);
                     // After a conflict, the script would continue with inconsistent data.
                     if speculation.is_spoiled() {
-                        Err(watch.stop(Stop::With(Bytes::new())))
+                        Err(watchdog.stop(Stop::With(Bytes::new())))
                     } else {
                         value
                     }
                 })
             };
-            let prepared = (task.function, keys, args, call(true)?, call(false)?);
-            self.call_protected(task.prepare.call(prepared)?)
+            let prepared = (invocation.function, keys, args, call(true)?, call(false)?);
+            self.call_protected(invocation.prepare.call(prepared)?)
         })?;
         if !is_ok {
             return Ok(Err(value));
         }
-        let mut charge = Charge::new(lua, watch);
+        let mut charge = Charge::new(lua, watchdog);
         let reply = convert::reply(&value, calls.protocol.get(), &mut charge)?;
         charge.retain();
         Ok(Ok(reply))
@@ -405,15 +406,15 @@ impl Interpreter for Engine {
     }
 
     fn kill(&mut self, functions: bool) -> bool {
-        self.watch.kill(functions)
+        self.watchdog.kill(functions)
     }
 
     fn running(&mut self) -> Option<Running> {
-        self.watch.running()
+        self.watchdog.running()
     }
 
     fn end_write(&mut self, is_final: bool) {
-        self.watch.end_write(is_final);
+        self.watchdog.end_write(is_final);
     }
 }
 

@@ -3,7 +3,7 @@
 use mlua::{Lua, LuaString, Result};
 
 use crate::vm::BYTES_PER_FUEL;
-use crate::watchdog::Watch;
+use crate::watchdog::Watchdog;
 
 /// The weight of bytes that leave the interpreter: commands, messages and the reply. Each is copied
 /// again when it is encoded, into a buffer that grows by doubling.
@@ -12,13 +12,13 @@ pub(crate) const OUTPUT_WEIGHT: usize = 3;
 /// A charge against the script's memory limit, released on drop.
 pub(crate) struct Charge<'a> {
     lua: &'a Lua,
-    watch: &'a Watch,
+    watchdog: &'a Watchdog,
     bytes: usize,
 }
 
 impl<'a> Charge<'a> {
-    pub(crate) fn new(lua: &'a Lua, watch: &'a Watch) -> Self {
-        Self { lua, watch, bytes: 0 }
+    pub(crate) fn new(lua: &'a Lua, watchdog: &'a Watchdog) -> Self {
+        Self { lua, watchdog, bytes: 0 }
     }
 
     /// Charges for memory that is about to be allocated, and for the time to fill it.
@@ -26,8 +26,8 @@ impl<'a> Charge<'a> {
     /// # Errors
     /// The script has been stopped, by this charge or before.
     pub(crate) fn add(&mut self, bytes: usize) -> Result<()> {
-        self.watch.spend(1 + bytes / BYTES_PER_FUEL)?;
-        self.watch.charge(self.lua, bytes)?;
+        self.watchdog.spend(1 + bytes / BYTES_PER_FUEL)?;
+        self.watchdog.charge(self.lua, bytes)?;
         self.bytes += bytes;
         Ok(())
     }
@@ -45,7 +45,7 @@ impl<'a> Charge<'a> {
 
 impl Drop for Charge<'_> {
     fn drop(&mut self) {
-        self.watch.release(self.bytes);
+        self.watchdog.release(self.bytes);
     }
 }
 
@@ -56,8 +56,8 @@ pub(crate) struct Buffer<'a> {
 }
 
 impl<'a> Buffer<'a> {
-    pub(crate) fn new(lua: &'a Lua, watch: &'a Watch) -> Self {
-        Self { bytes: Vec::new(), charge: Charge::new(lua, watch) }
+    pub(crate) fn new(lua: &'a Lua, watchdog: &'a Watchdog) -> Self {
+        Self { bytes: Vec::new(), charge: Charge::new(lua, watchdog) }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -83,19 +83,23 @@ impl<'a> Buffer<'a> {
     }
 
     #[inline]
-    fn reserve(&mut self, more: usize) -> Result<()> {
-        if more <= self.bytes.capacity() - self.bytes.len() { Ok(()) } else { self.grow(more) }
+    fn reserve(&mut self, additional: usize) -> Result<()> {
+        if additional <= self.bytes.capacity() - self.bytes.len() {
+            Ok(())
+        } else {
+            self.grow(additional)
+        }
     }
 
     #[cold]
-    fn grow(&mut self, more: usize) -> Result<()> {
-        let Charge { lua, watch, .. } = self.charge;
+    fn grow(&mut self, additional: usize) -> Result<()> {
+        let Charge { lua, watchdog, .. } = self.charge;
         let (length, capacity) = (self.bytes.len(), self.bytes.capacity());
-        let wanted = length.saturating_add(more).max(capacity + capacity / 2).max(256);
+        let new_capacity = length.saturating_add(additional).max(capacity + capacity / 2).max(256);
         // The old block and the new one exist together while the contents are copied.
-        let old = std::mem::replace(&mut self.charge, Charge::new(lua, watch));
-        self.charge.add(wanted)?;
-        self.bytes.reserve_exact(wanted - length);
+        let old = std::mem::replace(&mut self.charge, Charge::new(lua, watchdog));
+        self.charge.add(new_capacity)?;
+        self.bytes.reserve_exact(new_capacity - length);
         drop(old);
         Ok(())
     }

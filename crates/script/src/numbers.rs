@@ -31,8 +31,8 @@ pub(crate) fn format(number: f64, digits: usize) -> String {
 
 /// Casts to an integer like C on x86-64: NaN and out-of-range values become `i64::MIN`.
 pub(crate) fn integer(number: f64) -> i64 {
-    let is_inside = (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&number);
-    if is_inside { number as i64 } else { i64::MIN }
+    let is_in_range = (-9_223_372_036_854_775_808.0..9_223_372_036_854_775_808.0).contains(&number);
+    if is_in_range { number as i64 } else { i64::MIN }
 }
 
 #[cfg(test)]
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_written_as_by_c() {
+    fn formats_like_c() {
         for (number, digits, text) in [
             (3.0, 17, "3"),
             (0.1, 17, "0.10000000000000001"),
@@ -61,7 +61,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_beyond_the_range_become_the_smallest() {
+    fn out_of_range_casts_to_min() {
         assert_eq!(integer(-3.99), -3);
         assert_eq!(integer(1e100), i64::MIN);
         assert_eq!(integer(f64::NAN), i64::MIN);

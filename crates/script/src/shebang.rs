@@ -28,8 +28,8 @@ pub(crate) fn read(text: &[u8]) -> Result<(&[u8], Declared), Reply> {
     let end = text.iter().position(|byte| *byte == b'\n');
     let (line, rest) = text.split_at(end.ok_or_else(|| error(b"ERR Invalid script shebang"))?);
     let mut words = line.split(|byte| *byte == b' ').filter(|word| !word.is_empty());
-    let fail = |what: &str, word: &[u8]| {
-        error(&[b"ERR ", what.as_bytes(), b" in script shebang: ", word].concat())
+    let fail = |problem: &str, word: &[u8]| {
+        error(&[b"ERR ", problem.as_bytes(), b" in script shebang: ", word].concat())
     };
     match words.next() {
         Some(b"#!lua") => {}
@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_is_read_as_by_redis() {
+    fn parses_shebang_like_redis() {
         assert_eq!(read(b"return 1"), Ok((&b"return 1"[..], Declared::Nothing)));
         assert_eq!(read(b"#!lua\nx"), Ok((&b"\nx"[..], Declared::MayWrite)));
         let flags = b"#!lua flags=allow-oom,no-writes\nx";
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_line_says_that_the_limit_is_ignored() {
+    fn allow_oom_is_read_only_from_the_shebang() {
         assert!(ignores_limit(b"#!lua flags=no-cluster,allow-oom\nreturn 1"));
         assert!(!ignores_limit(b"#!lua flags=no-writes\nreturn 'flags=allow-oom'"));
         assert!(!ignores_limit(b"return 'flags=allow-oom'"));

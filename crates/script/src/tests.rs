@@ -55,7 +55,7 @@ impl Control for After {
 }
 
 #[test]
-fn an_endless_script_ends_whatever_it_does() {
+fn endless_scripts_are_stopped() {
     for endless in [
         "while true do end",
         "while true do pcall(function() while true do end end) end",
@@ -73,13 +73,13 @@ fn an_endless_script_ends_whatever_it_does() {
          (function() while true do string.find(string.rep('a', 10000), '.-.-b') end end)()",
     ] {
         let stop = Stop::With(Bytes::from_static(b"ERR enough"));
-        let found = run(After(50, stop), &[endless]);
-        assert!(found[0].starts_with("ERR enough"), "{endless}: {}", found[0]);
+        let replies = run(After(50, stop), &[endless]);
+        assert!(replies[0].starts_with("ERR enough"), "{endless}: {}", replies[0]);
     }
 }
 
 #[test]
-fn nothing_recurses_without_bound() {
+fn recursion_is_bounded() {
     for (deep, expected) in [
         ("local function f() return 1 + f() end return f()", "stack overflow"),
         ("local t = {} t[1] = t return t", "reached lua stack limit"),
@@ -92,8 +92,8 @@ fn nothing_recurses_without_bound() {
         ("local function f() return (string.gsub('a', 'a', f)) end return f()", "stack overflow"),
         ("return select(2, loadstring(string.rep('(', 1e5)))", "too many syntax levels"),
     ] {
-        let found = run((), &[deep]);
-        assert!(found[0].contains(expected), "{deep}: {}", found[0]);
+        let replies = run((), &[deep]);
+        assert!(replies[0].contains(expected), "{deep}: {}", replies[0]);
     }
 }
 
@@ -110,7 +110,7 @@ fn request() -> kontiki_kv::WriteRequest {
 }
 
 #[test]
-fn a_script_that_runs_too_long_has_no_effect_nor_has_its_transaction() {
+fn stopped_script_aborts_its_transaction() {
     let script: Parsed = eval("redis.call('set', 'a', 1) while true do end").into();
     let set = parse(&["SET", "b", "2"].map(Bytes::from), 0).unwrap();
     for commands in [vec![script.clone()], vec![set.clone(), script, set]] {
@@ -127,7 +127,7 @@ fn a_script_that_runs_too_long_has_no_effect_nor_has_its_transaction() {
 }
 
 #[test]
-fn a_script_that_is_put_off_is_to_be_rehearsed_again() {
+fn deferred_script_fails_speculation() {
     let mut engine = Engine::new(1, After(3, Stop::Later)).unwrap();
     let state = MemoryState(Machine::open(MemStore::new()).unwrap());
     let mut speculation = Speculation::new(&state, &mut engine, LogTime(1));

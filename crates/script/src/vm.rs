@@ -1,6 +1,6 @@
 //! Bindings to the extensions of the Lua VM in `lua/kontiki.c`: metering and read-only tables.
 
-#![expect(unsafe_code, reason = "foreign functions cannot be called without")]
+#![expect(unsafe_code, reason = "calls foreign functions")]
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};

@@ -109,10 +109,10 @@ impl Stop {
     }
 }
 
-pub(crate) struct Watch {
+pub(crate) struct Watchdog {
     control: RefCell<Box<dyn Control>>,
     stop: RefCell<Option<Stop>>,
-    /// Whether [`Watch::run`] is running. Sandbox setup runs outside it, without limits.
+    /// Whether [`Watchdog::run`] is running. Sandbox setup runs outside it, without limits.
     is_running: Cell<bool>,
     is_stopped: Cell<bool>,
     memory_max: usize,
@@ -126,7 +126,7 @@ pub(crate) struct Watch {
     heap_granted: Cell<usize>,
 }
 
-impl Watch {
+impl Watchdog {
     pub(crate) fn new(control: impl Control + 'static) -> Self {
         let control: Box<dyn Control> = Box::new(control);
         Self {
@@ -187,9 +187,9 @@ impl Watch {
     }
 
     /// Stops the script. It runs no further instruction, even if it catches the returned error.
-    pub(crate) fn stop(&self, how: Stop) -> Error {
+    pub(crate) fn stop(&self, reason: Stop) -> Error {
         if !self.is_stopped.replace(true) {
-            self.stop.replace(Some(how));
+            self.stop.replace(Some(reason));
         }
         vm::interrupt();
         stopped()
@@ -205,10 +205,10 @@ impl Watch {
         }
         vm::refuel(FUEL_PER_POLL);
         let stop = self.control.borrow_mut().look();
-        stop.map_or(Ok(()), |how| Err(self.stop(how)))
+        stop.map_or(Ok(()), |reason| Err(self.stop(reason)))
     }
 
-    /// Charges fuel for work outside the VM, and calls [`Watch::check`] when none is left.
+    /// Charges fuel for work outside the VM, and calls [`Watchdog::check`] when none is left.
     #[inline]
     pub(crate) fn spend(&self, fuel: usize) -> Result<()> {
         if vm::spend(fuel) { Ok(()) } else { self.check() }
@@ -261,14 +261,14 @@ impl Watch {
         }
         let total = total.saturating_add(RESERVATION_BYTES).min(self.memory_max).max(total);
         let granted = self.control.borrow_mut().reserve(total);
-        granted.map_err(|how| self.stop(how))?;
+        granted.map_err(|reason| self.stop(reason))?;
         self.reserved.set(total);
         self.set_charged(self.charged.get());
         Ok(())
     }
 }
 
-impl vm::Limits for Watch {
+impl vm::Limits for Watchdog {
     fn heap_granted(&self) -> &Cell<usize> {
         &self.heap_granted
     }

@@ -108,7 +108,7 @@ impl Tracking {
             self.bytes = 0;
         }
         let redirectors =
-            self.clients.iter_mut().filter(|(_, one)| one.options.redirect == connection);
+            self.clients.iter_mut().filter(|(_, client)| client.options.redirect == connection);
         redirectors
             .map(|(id, client)| {
                 client.is_broken = true;

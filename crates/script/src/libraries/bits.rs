@@ -6,25 +6,27 @@ use super::number;
 
 pub(super) fn library(lua: &Lua) -> Result<Table> {
     let library = lua.create_table()?;
-    let one = |name: &str, compute: fn(i32) -> i32| {
+    let unary = |name: &str, compute: fn(i32) -> i32| {
         let function =
             lua.create_function(move |lua, args: MultiValue| Ok(compute(bits(lua, &args, 0)?)))?;
         library.raw_set(name, function)
     };
-    one("tobit", |bits| bits)?;
-    one("bnot", |bits| !bits)?;
-    one("bswap", i32::swap_bytes)?;
-    let all = |name: &str, compute: fn(i32, i32) -> i32| {
+    unary("tobit", |bits| bits)?;
+    unary("bnot", |bits| !bits)?;
+    unary("bswap", i32::swap_bytes)?;
+    let variadic = |name: &str, compute: fn(i32, i32) -> i32| {
         let function = lua.create_function(move |lua, args: MultiValue| {
             let first = bits(lua, &args, 0)?;
             // Iterate backwards like LuaBitOp, so that the same bad argument is reported.
-            (1..args.len()).rev().try_fold(first, |sum, at| Ok(compute(sum, bits(lua, &args, at)?)))
+            (1..args.len())
+                .rev()
+                .try_fold(first, |acc, index| Ok(compute(acc, bits(lua, &args, index)?)))
         })?;
         library.raw_set(name, function)
     };
-    all("band", |one, two| one & two)?;
-    all("bor", |one, two| one | two)?;
-    all("bxor", |one, two| one ^ two)?;
+    variadic("band", |a, b| a & b)?;
+    variadic("bor", |a, b| a | b)?;
+    variadic("bxor", |a, b| a ^ b)?;
     let shift = |name: &str, compute: fn(i32, u32) -> i32| {
         let function = lua.create_function(move |lua, args: MultiValue| {
             let first = bits(lua, &args, 0)?;
@@ -32,9 +34,9 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
         })?;
         library.raw_set(name, function)
     };
-    shift("lshift", |bits, by| bits << by)?;
-    shift("rshift", |bits, by| (bits.cast_unsigned() >> by).cast_signed())?;
-    shift("arshift", |bits, by| bits >> by)?;
+    shift("lshift", |bits, count| bits << count)?;
+    shift("rshift", |bits, count| (bits.cast_unsigned() >> count).cast_signed())?;
+    shift("arshift", |bits, count| bits >> count)?;
     shift("rol", i32::rotate_left)?;
     shift("ror", i32::rotate_right)?;
     library.raw_set("tohex", lua.create_function(to_hex)?)?;
@@ -43,10 +45,10 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
 
 /// Rounds an argument to the nearest integer (ties to even), and returns its low 32 bits. Uses
 /// LuaBitOp's method, so the results also match beyond 2^51.
-fn bits(lua: &Lua, args: &MultiValue, at: usize) -> Result<i32> {
+fn bits(lua: &Lua, args: &MultiValue, index: usize) -> Result<i32> {
     // Adding 2^52 + 2^51 aligns the units digit with the last bit of the mantissa.
     const SHIFTS: f64 = 6_755_399_441_055_744.0;
-    Ok((number(lua, args, at)? + SHIFTS).to_bits() as i32)
+    Ok((number(lua, args, index)? + SHIFTS).to_bits() as i32)
 }
 
 /// Formats a number with up to eight hexadecimal digits, in upper case if the digit count is
@@ -55,6 +57,6 @@ fn to_hex(lua: &Lua, args: MultiValue) -> Result<String> {
     let value = bits(lua, &args, 0)?;
     let digits = if args.len() > 1 { bits(lua, &args, 1)? } else { 8 };
     let text = format!("{value:08x}");
-    let kept = &text[8 - digits.unsigned_abs().min(8) as usize..];
-    Ok(if digits < 0 { kept.to_uppercase() } else { kept.to_owned() })
+    let suffix = &text[8 - digits.unsigned_abs().min(8) as usize..];
+    Ok(if digits < 0 { suffix.to_uppercase() } else { suffix.to_owned() })
 }

@@ -10,7 +10,7 @@ use mlua::{Lua, MultiValue, Result, Table, Value};
 
 use super::{is_given, metered, number};
 use crate::failure::{bad_argument, describe};
-use crate::watchdog::Watch;
+use crate::watchdog::Watchdog;
 
 /// The options that a script can set.
 #[derive(Clone, Copy)]
@@ -62,91 +62,91 @@ impl Default for Settings {
 /// Creates an instance of the library that uses `settings`.
 pub(super) fn library(
     lua: &Lua,
-    watch: &Rc<Watch>,
+    watchdog: &Rc<Watchdog>,
     settings: &Rc<Cell<Settings>>,
 ) -> Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("_NAME", "cjson")?;
     library.raw_set("_VERSION", "2.1.0")?;
     library.raw_set("null", Value::NULL)?;
-    let own = Rc::clone(watch);
-    let new = move |lua: &Lua, _: MultiValue| self::library(lua, &own, &Rc::default());
+    let shared = Rc::clone(watchdog);
+    let new = move |lua: &Lua, _: MultiValue| self::library(lua, &shared, &Rc::default());
     library.raw_set("new", lua.create_function(new)?)?;
-    let own = Rc::clone(settings);
-    let encode = move |lua: &Lua, watch: &Watch, args: MultiValue| {
+    let shared = Rc::clone(settings);
+    let encode = move |lua: &Lua, watchdog: &Watchdog, args: MultiValue| {
         let [value] = args.as_slices().0 else {
             return Err(bad_argument(lua, 1, "expected 1 argument"));
         };
-        encode::encode(lua, watch, value, own.get())
+        encode::encode(lua, watchdog, value, shared.get())
     };
-    library.raw_set("encode", metered(lua, watch, encode)?)?;
-    let own = Rc::clone(settings);
-    let decode = move |lua: &Lua, watch: &Watch, args: MultiValue| {
+    library.raw_set("encode", metered(lua, watchdog, encode)?)?;
+    let shared = Rc::clone(settings);
+    let decode = move |lua: &Lua, watchdog: &Watchdog, args: MultiValue| {
         if args.len() != 1 {
             return Err(bad_argument(lua, 1, "expected 1 argument"));
         }
-        decode::decode(lua, watch, &super::string(lua, &args, 0)?, own.get())
+        decode::decode(lua, watchdog, &super::string(lua, &args, 0)?, shared.get())
     };
-    library.raw_set("decode", metered(lua, watch, decode)?)?;
+    library.raw_set("decode", metered(lua, watchdog, decode)?)?;
     provide_settings(lua, &library, settings)?;
     Ok(library)
 }
 
 /// Adds the functions that set and return each option.
 fn provide_settings(lua: &Lua, library: &Table, settings: &Rc<Cell<Settings>>) -> Result<()> {
-    let whole = |name: &str, range: (i32, i32), place: fn(&mut Settings) -> &mut i32| {
+    let integer_option = |name: &str, range: (i32, i32), field: fn(&mut Settings) -> &mut i32| {
         let settings = Rc::clone(settings);
         let function = lua.create_function(move |lua, args: MultiValue| {
-            let mut changed = settings.get();
-            set_whole(lua, &args, 0, range, place(&mut changed))?;
-            settings.set(changed);
-            Ok(*place(&mut changed))
+            let mut updated = settings.get();
+            set_whole(lua, &args, 0, range, field(&mut updated))?;
+            settings.set(updated);
+            Ok(*field(&mut updated))
         })?;
         library.raw_set(name, function)
     };
-    whole("encode_max_depth", (1, i32::MAX), |all| &mut all.encode_depth)?;
-    whole("decode_max_depth", (1, i32::MAX), |all| &mut all.decode_depth)?;
-    whole("encode_number_precision", (1, 14), |all| &mut all.digits)?;
-    let own = Rc::clone(settings);
+    integer_option("encode_max_depth", (1, i32::MAX), |options| &mut options.encode_depth)?;
+    integer_option("decode_max_depth", (1, i32::MAX), |options| &mut options.decode_depth)?;
+    integer_option("encode_number_precision", (1, 14), |options| &mut options.digits)?;
+    let shared = Rc::clone(settings);
     let sparse = move |lua: &Lua, args: MultiValue| {
-        let mut changed = own.get();
-        set_switch(lua, &args, &mut changed.sparse_converts)?;
-        set_whole(lua, &args, 1, (0, i32::MAX), &mut changed.sparse_ratio)?;
-        set_whole(lua, &args, 2, (0, i32::MAX), &mut changed.sparse_safe)?;
-        own.set(changed);
-        Ok((changed.sparse_converts, changed.sparse_ratio, changed.sparse_safe))
+        let mut updated = shared.get();
+        set_switch(lua, &args, &mut updated.sparse_converts)?;
+        set_whole(lua, &args, 1, (0, i32::MAX), &mut updated.sparse_ratio)?;
+        set_whole(lua, &args, 2, (0, i32::MAX), &mut updated.sparse_safe)?;
+        shared.set(updated);
+        Ok((updated.sparse_converts, updated.sparse_ratio, updated.sparse_safe))
     };
     library.raw_set("encode_sparse_array", lua.create_function(sparse)?)?;
-    let own = Rc::clone(settings);
+    let shared = Rc::clone(settings);
     let keep = move |lua: &Lua, args: MultiValue| {
-        let mut changed = own.get();
-        set_switch(lua, &args, &mut changed.keeps_buffer)?;
-        own.set(changed);
-        Ok(changed.keeps_buffer)
+        let mut updated = shared.get();
+        set_switch(lua, &args, &mut updated.keeps_buffer)?;
+        shared.set(updated);
+        Ok(updated.keeps_buffer)
     };
     library.raw_set("encode_keep_buffer", lua.create_function(keep)?)?;
-    let invalid = |name: &str, place: fn(&mut Settings) -> &mut Invalid| {
+    let invalid = |name: &str, field: fn(&mut Settings) -> &mut Invalid| {
         let settings = Rc::clone(settings);
         let function = lua.create_function(move |lua, args: MultiValue| {
-            let mut changed = settings.get();
+            let mut updated = settings.get();
             match args.front() {
                 None | Some(Value::Nil) => {}
                 Some(Value::Boolean(is_on)) => {
-                    *place(&mut changed) = if *is_on { Invalid::Written } else { Invalid::Refused };
+                    *field(&mut updated) = if *is_on { Invalid::Written } else { Invalid::Refused };
                 }
                 Some(Value::String(word)) if *word == "null" => {
-                    *place(&mut changed) = Invalid::Null
+                    *field(&mut updated) = Invalid::Null
                 }
                 Some(Value::String(word)) if *word == "off" => {
-                    *place(&mut changed) = Invalid::Refused;
+                    *field(&mut updated) = Invalid::Refused;
                 }
                 Some(Value::String(word)) if *word == "on" => {
-                    *place(&mut changed) = Invalid::Written;
+                    *field(&mut updated) = Invalid::Written;
                 }
                 Some(other) => return Err(invalid_option(lua, other)),
             }
-            settings.set(changed);
-            Ok(match *place(&mut changed) {
+            settings.set(updated);
+            Ok(match *field(&mut updated) {
                 Invalid::Refused => Value::Boolean(false),
                 Invalid::Written => Value::Boolean(true),
                 Invalid::Null => Value::String(lua.create_string("null")?),
@@ -154,24 +154,24 @@ fn provide_settings(lua: &Lua, library: &Table, settings: &Rc<Cell<Settings>>) -
         })?;
         library.raw_set(name, function)
     };
-    invalid("encode_invalid_numbers", |all| &mut all.encode_invalid)?;
-    invalid("decode_invalid_numbers", |all| &mut all.decode_invalid)
+    invalid("encode_invalid_numbers", |options| &mut options.encode_invalid)?;
+    invalid("decode_invalid_numbers", |options| &mut options.decode_invalid)
 }
 
 fn set_whole(
     lua: &Lua,
     args: &MultiValue,
-    at: usize,
+    index: usize,
     (from, to): (i32, i32),
     setting: &mut i32,
 ) -> Result<()> {
-    if is_given(args, at) {
-        let wanted = number(lua, args, at)?;
-        if !(f64::from(from)..=f64::from(to)).contains(&wanted) {
-            let what = format!("expected integer between {from} and {to}");
-            return Err(bad_argument(lua, at + 1, &what));
+    if is_given(args, index) {
+        let value = number(lua, args, index)?;
+        if !(f64::from(from)..=f64::from(to)).contains(&value) {
+            let reason = format!("expected integer between {from} and {to}");
+            return Err(bad_argument(lua, index + 1, &reason));
         }
-        *setting = wanted as i32;
+        *setting = value as i32;
     }
     Ok(())
 }
@@ -188,6 +188,6 @@ fn set_switch(lua: &Lua, args: &MultiValue, setting: &mut bool) -> Result<()> {
 }
 
 fn invalid_option(lua: &Lua, option: &Value) -> mlua::Error {
-    let what = format!("invalid option '{}'", String::from_utf8_lossy(&describe(option)));
-    bad_argument(lua, 1, &what)
+    let reason = format!("invalid option '{}'", String::from_utf8_lossy(&describe(option)));
+    bad_argument(lua, 1, &reason)
 }

@@ -9,7 +9,7 @@ use super::{is_given, metered, number, push_result, string};
 use crate::failure::{bad_argument, fail};
 use crate::memory::Buffer;
 use crate::numbers::integer;
-use crate::watchdog::Watch;
+use crate::watchdog::Watchdog;
 
 /// More deeply nested tables are encoded as nil.
 const DEPTH_MAX: usize = 16;
@@ -17,30 +17,30 @@ const DEPTH_MAX: usize = 16;
 /// Maximum nesting depth of the input, since decoding is recursive.
 const UNPACK_DEPTH_MAX: usize = 1000;
 
-pub(super) fn library(lua: &Lua, watch: &Rc<Watch>) -> Result<Table> {
+pub(super) fn library(lua: &Lua, watchdog: &Rc<Watchdog>) -> Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("_NAME", "cmsgpack")?;
     library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     library.raw_set("_COPYRIGHT", "Copyright (C) 2012, Salvatore Sanfilippo")?;
     library.raw_set("_DESCRIPTION", "MessagePack C implementation for Lua")?;
-    library.raw_set("pack", metered(lua, watch, pack)?)?;
-    library.raw_set("unpack", metered(lua, watch, unpack_all)?)?;
-    library.raw_set("unpack_one", metered(lua, watch, unpack_one)?)?;
-    library.raw_set("unpack_limit", metered(lua, watch, unpack_limit)?)?;
+    library.raw_set("pack", metered(lua, watchdog, pack)?)?;
+    library.raw_set("unpack", metered(lua, watchdog, unpack_all)?)?;
+    library.raw_set("unpack_one", metered(lua, watchdog, unpack_one)?)?;
+    library.raw_set("unpack_limit", metered(lua, watchdog, unpack_limit)?)?;
     Ok(library)
 }
 
-fn pack(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<LuaString> {
+fn pack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<LuaString> {
     if args.is_empty() {
         return Err(bad_argument(lua, 0, "MessagePack pack needs input."));
     }
-    let mut writer = Writer { watch, out: Buffer::new(lua, watch) };
+    let mut writer = Writer { watchdog, out: Buffer::new(lua, watchdog) };
     args.iter().try_for_each(|value| writer.value(value, 0))?;
     writer.out.finish()
 }
 
 struct Writer<'a> {
-    watch: &'a Watch,
+    watchdog: &'a Watchdog,
     out: Buffer<'a>,
 }
 
@@ -60,7 +60,7 @@ impl Writer<'_> {
     }
 
     fn value(&mut self, value: &Value, depth: usize) -> Result<()> {
-        self.watch.spend(1)?;
+        self.watchdog.spend(1)?;
         match value {
             Value::String(text) => self.string(&text.as_bytes()),
             Value::Boolean(value) => self.out.push(if *value { 0xc3 } else { 0xc2 }),
@@ -81,8 +81,8 @@ impl Writer<'_> {
     }
 
     fn number(&mut self, number: f64) -> Result<()> {
-        let is_whole = number.fract() == 0.0 && number.abs() < 9_223_372_036_854_775_808.0;
-        if is_whole {
+        let is_integer = number.fract() == 0.0 && number.abs() < 9_223_372_036_854_775_808.0;
+        if is_integer {
             self.integer(number as i64)
         } else if f64::from(number as f32) == number {
             self.tagged(0xca, (number as f32).to_bits().into(), 4)
@@ -112,10 +112,10 @@ impl Writer<'_> {
         table.for_each(|key: Value, _: Value| {
             count += 1;
             match key {
-                Value::Integer(place) if place > 0 => largest = largest.max(place as usize),
+                Value::Integer(index) if index > 0 => largest = largest.max(index as usize),
                 _ => is_array = false,
             }
-            self.watch.spend(1)
+            self.watchdog.spend(1)
         })?;
         let is_array = is_array && largest == count;
         let (short, long) = if is_array { (0x90, 0xdc) } else { (0x80, 0xde) };
@@ -124,7 +124,7 @@ impl Writer<'_> {
             _ => self.long_length(long, count)?,
         }
         if is_array {
-            return (1..=count).try_for_each(|at| self.value(&table.raw_get(at)?, depth));
+            return (1..=count).try_for_each(|index| self.value(&table.raw_get(index)?, depth));
         }
         for pair in table.pairs::<Value, Value>() {
             let (key, value) = pair?;
@@ -135,24 +135,30 @@ impl Writer<'_> {
     }
 }
 
-fn unpack_all(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
-    unpack(lua, watch, &string(lua, &args, 0)?, 0, 0)
+fn unpack_all(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
+    unpack(lua, watchdog, &string(lua, &args, 0)?, 0, 0)
 }
 
-fn unpack_one(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
+fn unpack_one(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
     let offset = if is_given(&args, 1) { integer(number(lua, &args, 1)?) } else { 0 };
-    unpack(lua, watch, &string(lua, &args, 0)?, 1, offset)
+    unpack(lua, watchdog, &string(lua, &args, 0)?, 1, offset)
 }
 
-fn unpack_limit(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
+fn unpack_limit(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
     let limit = integer(number(lua, &args, 1)?);
     let offset = if is_given(&args, 2) { integer(number(lua, &args, 2)?) } else { 0 };
-    unpack(lua, watch, &string(lua, &args, 0)?, limit, offset)
+    unpack(lua, watchdog, &string(lua, &args, 0)?, limit, offset)
 }
 
 /// Decodes up to `limit` values. The first result is the next offset, or -1 at the end of the
 /// input. Without a limit and an offset, returns all values and no offset.
-fn unpack(lua: &Lua, watch: &Watch, text: &[u8], limit: i64, offset: i64) -> Result<MultiValue> {
+fn unpack(
+    lua: &Lua,
+    watchdog: &Watchdog,
+    text: &[u8],
+    limit: i64,
+    offset: i64,
+) -> Result<MultiValue> {
     let length = text.len();
     if offset < 0 || limit < 0 {
         // Like lua-cmsgpack, report the length as the limit, and truncate the offset to 32 bits.
@@ -166,7 +172,7 @@ fn unpack(lua: &Lua, watch: &Watch, text: &[u8], limit: i64, offset: i64) -> Res
         let text = format!("Start offset {offset} greater than input length {length}.");
         return Err(fail(lua, &text));
     };
-    let mut reader = Reader { lua, watch, input: ByteReader::new(rest), depth: 0 };
+    let mut reader = Reader { lua, watchdog, input: ByteReader::new(rest), depth: 0 };
     let mut values = Vec::new();
     let reads_all = limit == 0 && offset == 0;
     while !reader.input.is_empty() && (reads_all || values.len() < limit as usize) {
@@ -182,7 +188,7 @@ fn unpack(lua: &Lua, watch: &Watch, text: &[u8], limit: i64, offset: i64) -> Res
 
 struct Reader<'a> {
     lua: &'a Lua,
-    watch: &'a Watch,
+    watchdog: &'a Watchdog,
     input: ByteReader<'a>,
     depth: usize,
 }
@@ -203,7 +209,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self) -> Result<Value> {
-        self.watch.spend(1)?;
+        self.watchdog.spend(1)?;
         if self.depth > UNPACK_DEPTH_MAX {
             return Err(fail(self.lua, "stack overflow (too many nested data structures)"));
         }
@@ -253,8 +259,8 @@ impl Reader<'_> {
 
     fn array(&mut self, length: usize) -> Result<Value> {
         let table = self.lua.create_table()?;
-        for at in 1..=length {
-            table.raw_set(at, self.value()?)?;
+        for index in 1..=length {
+            table.raw_set(index, self.value()?)?;
         }
         Ok(Value::Table(table))
     }

@@ -11,7 +11,7 @@ use memchr::{memchr, memmem};
 use mlua::{FromLua, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 
 use super::{is_given, metered, number, string};
-use crate::Watch;
+use crate::Watchdog;
 use crate::failure::{SANDBOX, bad_argument, fail, raised, type_name};
 use crate::memory::Buffer;
 use crate::numbers::integer;
@@ -46,23 +46,26 @@ impl Callbacks {
 }
 
 /// Returns a table of the functions, keyed by name.
-pub(super) fn library(lua: &Lua, watch: &Rc<Watch>) -> Result<Table> {
+pub(super) fn library(lua: &Lua, watchdog: &Rc<Watchdog>) -> Result<Table> {
     let library = lua.create_table()?;
-    for (name, finds) in [("find", true), ("match", false)] {
-        let function =
-            metered(lua, watch, move |lua, watch, args| search(lua, &args, finds, watch));
+    for (name, is_find) in [("find", true), ("match", false)] {
+        let function = metered(lua, watchdog, move |lua, watchdog, args| {
+            search(lua, &args, is_find, watchdog)
+        });
         library.raw_set(name, function?)?;
     }
     let (iterator, pcall, index): (Function, _, _) =
-        lua.load(HELPERS).set_name(SANDBOX).call(metered(lua, watch, next_match)?)?;
-    let all = lua.create_function(move |lua, args: MultiValue| {
+        lua.load(HELPERS).set_name(SANDBOX).call(metered(lua, watchdog, next_match)?)?;
+    let gmatch = lua.create_function(move |lua, args: MultiValue| {
         let (text, pattern) = (string(lua, &args, 0)?, string(lua, &args, 1)?);
         iterator.call::<Function>((text, pattern))
     })?;
-    library.raw_set("gmatch", &all)?;
-    library.raw_set("gfind", all)?;
+    library.raw_set("gmatch", &gmatch)?;
+    library.raw_set("gfind", gmatch)?;
     let callbacks = Callbacks { pcall, index };
-    let gsub = metered(lua, watch, move |lua, watch, args| replace(lua, &args, watch, &callbacks));
+    let gsub = metered(lua, watchdog, move |lua, watchdog, args| {
+        replace(lua, &args, watchdog, &callbacks)
+    });
     library.raw_set("gsub", gsub?)?;
     Ok(library)
 }
@@ -72,33 +75,33 @@ fn until_zero(pattern: &[u8]) -> &[u8] {
     &pattern[..memchr(0, pattern).unwrap_or(pattern.len())]
 }
 
-fn search(lua: &Lua, args: &MultiValue, finds: bool, watch: &Watch) -> Result<MultiValue> {
+fn search(lua: &Lua, args: &MultiValue, is_find: bool, watchdog: &Watchdog) -> Result<MultiValue> {
     let (text, whole_pattern) = (string(lua, args, 0)?, string(lua, args, 1)?);
-    let begin = if is_given(args, 2) { number(lua, args, 2)? as i64 } else { 1 };
-    let begin = if begin < 0 { begin + text.len() as i64 + 1 } else { begin };
-    let begin = usize::try_from(begin.saturating_sub(1)).unwrap_or(0).min(text.len());
+    let start = if is_given(args, 2) { number(lua, args, 2)? as i64 } else { 1 };
+    let start = if start < 0 { start + text.len() as i64 + 1 } else { start };
+    let start = usize::try_from(start.saturating_sub(1)).unwrap_or(0).min(text.len());
     let is_plain = !matches!(args.get(3), None | Some(Value::Nil | Value::Boolean(false)));
     let is_special = |byte: &u8| b"^$*+?.([%-".contains(byte);
     let pattern = until_zero(&whole_pattern);
-    if finds && (is_plain || !pattern.iter().any(is_special)) {
-        let Some(found) = memmem::find(&text[begin..], &whole_pattern) else {
+    if is_find && (is_plain || !pattern.iter().any(is_special)) {
+        let Some(offset) = memmem::find(&text[start..], &whole_pattern) else {
             return Value::Nil.into_lua_multi(lua);
         };
-        return (begin + found + 1, begin + found + whole_pattern.len()).into_lua_multi(lua);
+        return (start + offset + 1, start + offset + whole_pattern.len()).into_lua_multi(lua);
     }
     let (is_anchored, pattern) = match pattern.strip_prefix(b"^") {
         Some(rest) => (true, rest),
         None => (false, pattern),
     };
-    let mut matcher = Matcher::new(lua, &text, pattern, watch);
-    for from in begin..=text.len() {
+    let mut matcher = Matcher::new(lua, &text, pattern, watchdog);
+    for from in start..=text.len() {
         if let Some(end) = matcher.at(from)? {
-            let captures = matcher.captures(from, end, !finds)?;
-            if !finds {
+            let captures = matcher.captures(from, end, !is_find)?;
+            if !is_find {
                 return Ok(captures);
             }
-            let places = [from + 1, end].map(|place| Value::Number(place as f64));
-            return Ok(places.into_iter().chain(captures).collect());
+            let positions = [from + 1, end].map(|position| Value::Number(position as f64));
+            return Ok(positions.into_iter().chain(captures).collect());
         }
         if is_anchored {
             break;
@@ -109,9 +112,9 @@ fn search(lua: &Lua, args: &MultiValue, finds: bool, watch: &Watch) -> Result<Mu
 
 /// Advances a `gmatch`, given its text, pattern and offset. Returns the next offset, then the
 /// captures.
-fn next_match(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
+fn next_match(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
     let (text, pattern) = (string(lua, &args, 0)?, string(lua, &args, 1)?);
-    let mut matcher = Matcher::new(lua, &text, until_zero(&pattern), watch);
+    let mut matcher = Matcher::new(lua, &text, until_zero(&pattern), watchdog);
     for from in number(lua, &args, 2)? as usize..=text.len() {
         if let Some(end) = matcher.at(from)? {
             // After an empty match, continue at the next byte.
@@ -125,7 +128,7 @@ fn next_match(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> 
 fn replace(
     lua: &Lua,
     args: &MultiValue,
-    watch: &Watch,
+    watchdog: &Watchdog,
     callbacks: &Callbacks,
 ) -> Result<(LuaString, usize)> {
     let (text, pattern) = (string(lua, args, 0)?, string(lua, args, 1)?);
@@ -137,7 +140,7 @@ fn replace(
         Some(value @ (Value::String(_) | Value::Function(_) | Value::Table(_))) => value.clone(),
         _ => return Err(bad_argument(lua, 3, "string/function/table expected")),
     };
-    let most = match is_given(args, 3) {
+    let limit = match is_given(args, 3) {
         true => usize::try_from(integer(number(lua, args, 3)?) as i32).unwrap_or(0),
         false => text.len() + 1,
     };
@@ -145,9 +148,9 @@ fn replace(
         Some(rest) => (true, rest),
         None => (false, pattern),
     };
-    let mut matcher = Matcher::new(lua, &text, pattern, watch);
-    let (mut out, mut from, mut count) = (Buffer::new(lua, watch), 0, 0);
-    while count < most {
+    let mut matcher = Matcher::new(lua, &text, pattern, watchdog);
+    let (mut out, mut from, mut count) = (Buffer::new(lua, watchdog), 0, 0);
+    while count < limit {
         let end = matcher.at(from)?;
         if let Some(end) = end {
             count += 1;
@@ -174,18 +177,18 @@ impl Matcher<'_> {
     /// match.
     fn captures(&self, from: usize, end: usize, or_whole: bool) -> Result<MultiValue> {
         let count = if self.count() == 0 && or_whole { 1 } else { self.count() };
-        (0..count).map(|at| self.capture(at, from, end)).collect()
+        (0..count).map(|index| self.capture(index, from, end)).collect()
     }
 
-    fn capture(&self, at: usize, from: usize, end: usize) -> Result<Value> {
+    fn capture(&self, index: usize, from: usize, end: usize) -> Result<Value> {
         let text = |from: usize, end: usize| {
             self.lua.create_string(&self.text[from..end]).map(Value::String)
         };
-        match self.found(at) {
-            None if at == 0 => text(from, end),
+        match self.found(index) {
+            None if index == 0 => text(from, end),
             None => Err(fail(self.lua, "invalid capture index")),
             Some(Capture::Text(from, end)) => text(from, end),
-            Some(Capture::Place(at)) => Ok(Value::Number((at + 1) as f64)),
+            Some(Capture::Place(index)) => Ok(Value::Number((index + 1) as f64)),
             Some(Capture::Open(_)) => Err(fail(self.lua, "unfinished capture")),
         }
     }
@@ -228,7 +231,7 @@ impl Matcher<'_> {
     fn filled(&self, template: &[u8], from: usize, end: usize, out: &mut Buffer<'_>) -> Result<()> {
         let mut bytes = template.iter();
         while let Some(&byte) = bytes.next() {
-            self.watch.spend(1)?;
+            self.watchdog.spend(1)?;
             if byte != b'%' {
                 out.push(byte)?;
                 continue;

@@ -31,21 +31,21 @@ impl Generator {
 }
 
 /// Returns an argument as an integer, truncated to 32 bits.
-fn whole(lua: &Lua, args: &MultiValue, at: usize) -> Result<i32> {
-    Ok(integer(number(lua, args, at)?) as i32)
+fn whole(lua: &Lua, args: &MultiValue, index: usize) -> Result<i32> {
+    Ok(integer(number(lua, args, index)?) as i32)
 }
 
 /// Returns a table with `random` and `randomseed`.
 pub(super) fn library(lua: &Lua, state: &Rc<Cell<Generator>>) -> Result<Table> {
     let library = lua.create_table()?;
-    let (own, state) = (Rc::clone(state), Rc::clone(state));
+    let (shared, state) = (Rc::clone(state), Rc::clone(state));
     let random = move |lua: &Lua, args: MultiValue| {
         const MAX: u32 = i32::MAX as u32;
-        let mut generator = own.get();
-        let part = f64::from(generator.next() % MAX) / f64::from(MAX);
-        own.set(generator);
+        let mut generator = shared.get();
+        let fraction = f64::from(generator.next() % MAX) / f64::from(MAX);
+        shared.set(generator);
         let (from, to) = match args.len() {
-            0 => return Ok(part),
+            0 => return Ok(fraction),
             1 => (1, whole(lua, &args, 0)?),
             2 => (whole(lua, &args, 0)?, whole(lua, &args, 1)?),
             _ => return Err(fail(lua, "wrong number of arguments")),
@@ -54,7 +54,7 @@ pub(super) fn library(lua: &Lua, state: &Rc<Cell<Generator>>) -> Result<Table> {
             return Err(bad_argument(lua, args.len(), "interval is empty"));
         }
         let count = f64::from(to) - f64::from(from) + 1.0;
-        Ok((part * count).floor() + f64::from(from))
+        Ok((fraction * count).floor() + f64::from(from))
     };
     library.raw_set("random", lua.create_function(random)?)?;
     let seed = move |lua: &Lua, args: MultiValue| {

@@ -8,7 +8,7 @@ use super::{is_given, metered, number, push_result, string, wrong_type};
 use crate::failure::{bad_argument, fail};
 use crate::memory::Buffer;
 use crate::numbers::integer;
-use crate::watchdog::Watch;
+use crate::watchdog::Watchdog;
 
 /// Maximum integer size in bytes.
 const INTEGER_MAX: usize = 32;
@@ -16,11 +16,11 @@ const INTEGER_MAX: usize = 32;
 /// The alignment that `!` selects without a number.
 const ALIGNED_MAX: usize = 8;
 
-pub(super) fn library(lua: &Lua, watch: &Rc<Watch>) -> Result<Table> {
+pub(super) fn library(lua: &Lua, watchdog: &Rc<Watchdog>) -> Result<Table> {
     let library = lua.create_table()?;
-    library.raw_set("pack", metered(lua, watch, pack)?)?;
-    library.raw_set("unpack", metered(lua, watch, unpack)?)?;
-    library.raw_set("size", metered(lua, watch, size)?)?;
+    library.raw_set("pack", metered(lua, watchdog, pack)?)?;
+    library.raw_set("unpack", metered(lua, watchdog, unpack)?)?;
+    library.raw_set("size", metered(lua, watchdog, size)?)?;
     Ok(library)
 }
 
@@ -45,7 +45,7 @@ enum Item {
 /// A format string parser.
 struct Format<'a> {
     lua: &'a Lua,
-    watch: &'a Watch,
+    watchdog: &'a Watchdog,
     text: &'a [u8],
     is_little: bool,
     align: usize,
@@ -58,13 +58,13 @@ struct Format<'a> {
 }
 
 impl<'a> Format<'a> {
-    fn new(lua: &'a Lua, watch: &'a Watch, text: &'a [u8]) -> Self {
+    fn new(lua: &'a Lua, watchdog: &'a Watchdog, text: &'a [u8]) -> Self {
         // The format is a C string, so it ends at its first NUL byte.
         let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
         let is_little = cfg!(target_endian = "little");
         Self {
             lua,
-            watch,
+            watchdog,
             text,
             is_little,
             align: 1,
@@ -74,20 +74,20 @@ impl<'a> Format<'a> {
         }
     }
 
-    fn number(&mut self, otherwise: usize) -> Result<usize> {
+    fn number(&mut self, default: usize) -> Result<usize> {
         let digits = self.text.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let (front, rest) = self.text.split_at(digits);
         self.text = rest;
         if digits == 0 {
-            return Ok(otherwise);
+            return Ok(default);
         }
         let add = |sum: i32, digit: &u8| sum.checked_mul(10)?.checked_add(i32::from(digit - b'0'));
-        let read = front.iter().try_fold(0, add);
-        read.map(|number| number as usize).ok_or_else(|| fail(self.lua, "integral size overflow"))
+        let parsed = front.iter().try_fold(0, add);
+        parsed.map(|number| number as usize).ok_or_else(|| fail(self.lua, "integral size overflow"))
     }
 
-    fn integer(&mut self, otherwise: usize) -> Result<usize> {
-        let bytes = self.number(otherwise)?;
+    fn integer(&mut self, default: usize) -> Result<usize> {
+        let bytes = self.number(default)?;
         if bytes > INTEGER_MAX {
             let text = format!("integral size {bytes} is larger than limit of {INTEGER_MAX}");
             return Err(fail(self.lua, &text));
@@ -98,15 +98,15 @@ impl<'a> Format<'a> {
     /// Returns the next item, its size, and the padding before it.
     fn next(&mut self) -> Result<Option<(Item, usize, usize)>> {
         while let Some((&option, rest)) = self.text.split_first() {
-            self.watch.spend(1)?;
+            self.watchdog.spend(1)?;
             self.text = rest;
-            let of = |bytes, is_signed| Item::Integer { bytes, is_signed };
+            let integer_item = |bytes, is_signed| Item::Integer { bytes, is_signed };
             let item = match option {
-                b'b' | b'B' => of(1, option == b'b'),
-                b'h' | b'H' => of(2, option == b'h'),
-                b'l' | b'L' => of(8, option == b'l'),
-                b'T' => of(8, false),
-                b'i' | b'I' => of(self.integer(4)?, option == b'i'),
+                b'b' | b'B' => integer_item(1, option == b'b'),
+                b'h' | b'H' => integer_item(2, option == b'h'),
+                b'l' | b'L' => integer_item(8, option == b'l'),
+                b'T' => integer_item(8, false),
+                b'i' | b'I' => integer_item(self.integer(4)?, option == b'i'),
                 b'f' => Item::Float,
                 b'd' => Item::Double,
                 b'x' => Item::Padding,
@@ -162,62 +162,62 @@ fn too_short(lua: &Lua) -> Error {
     bad_argument(lua, 2, "data string too short")
 }
 
-fn pack(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<LuaString> {
+fn pack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<LuaString> {
     let text = string(lua, &args, 0)?;
-    let mut format = Format::new(lua, watch, &text);
-    let (mut out, mut at) = (Buffer::new(lua, watch), 1);
+    let mut format = Format::new(lua, watchdog, &text);
+    let (mut out, mut index) = (Buffer::new(lua, watchdog), 1);
     while let Some((item, bytes, padding)) = format.next()? {
         out.pad(padding)?;
         match item {
             Item::Integer { bytes, .. } => {
-                let number = integer(argument(lua, &args, at)?);
+                let number = integer(argument(lua, &args, index)?);
                 put(&mut out, &extended(number, bytes), format.is_little)?;
             }
             Item::Float => {
-                let number = argument(lua, &args, at)? as f32;
+                let number = argument(lua, &args, index)? as f32;
                 put(&mut out, &number.to_le_bytes(), format.is_little)?;
             }
             Item::Double => {
-                let number = argument(lua, &args, at)?;
+                let number = argument(lua, &args, index)?;
                 put(&mut out, &number.to_le_bytes(), format.is_little)?;
             }
             Item::Fixed(_) | Item::Ended => {
-                let text =
-                    present(lua, &args, at, "string").and_then(|()| string(lua, &args, at))?;
-                let wanted = if bytes == 0 { text.len() } else { bytes };
-                let Some(front) = text.get(..wanted) else {
-                    return Err(bad_argument(lua, at + 2, "string too short"));
+                let text = present(lua, &args, index, "string")
+                    .and_then(|()| string(lua, &args, index))?;
+                let length = if bytes == 0 { text.len() } else { bytes };
+                let Some(front) = text.get(..length) else {
+                    return Err(bad_argument(lua, index + 2, "string too short"));
                 };
                 out.extend(front)?;
                 out.pad(matches!(item, Item::Ended).into())?;
             }
             Item::Padding => {
                 out.pad(1)?;
-                at -= 1;
+                index -= 1;
             }
         }
-        at += 1;
+        index += 1;
         format.total = out.len();
     }
     out.finish()
 }
 
 /// Returns the numeric argument to pack.
-fn argument(lua: &Lua, args: &MultiValue, at: usize) -> Result<f64> {
-    present(lua, args, at, "number").and_then(|()| number(lua, args, at))
+fn argument(lua: &Lua, args: &MultiValue, index: usize) -> Result<f64> {
+    present(lua, args, index, "number").and_then(|()| number(lua, args, index))
 }
 
 /// Fails if an argument is missing. The C library reports it as nil.
-fn present(lua: &Lua, args: &MultiValue, at: usize, wanted: &str) -> Result<()> {
-    let is_missing = args.get(at).is_none();
-    if is_missing { Err(wrong_type(lua, at + 1, wanted, Some(&Value::Nil))) } else { Ok(()) }
+fn present(lua: &Lua, args: &MultiValue, index: usize, expected: &str) -> Result<()> {
+    let is_missing = args.get(index).is_none();
+    if is_missing { Err(wrong_type(lua, index + 1, expected, Some(&Value::Nil))) } else { Ok(()) }
 }
 
 /// Returns an integer's little-endian bytes, sign-extended or truncated to `bytes`.
 fn extended(number: i64, bytes: usize) -> Vec<u8> {
-    let mut all = number.to_le_bytes().to_vec();
-    all.resize(bytes, if number < 0 { 0xff } else { 0 });
-    all
+    let mut encoded = number.to_le_bytes().to_vec();
+    encoded.resize(bytes, if number < 0 { 0xff } else { 0 });
+    encoded
 }
 
 /// Appends little-endian bytes in the requested byte order.
@@ -228,21 +228,21 @@ fn put(out: &mut Buffer<'_>, bytes: &[u8], is_little: bool) -> Result<()> {
     }
 }
 
-fn unpack(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
+fn unpack(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<MultiValue> {
     let (text, data) = (string(lua, &args, 0)?, string(lua, &args, 1)?);
-    let begin = if is_given(&args, 2) { integer(number(lua, &args, 2)?) } else { 1 };
+    let start = if is_given(&args, 2) { integer(number(lua, &args, 2)?) } else { 1 };
     // The C library treats a negative offset as one far past the end.
-    let Some(mut at) = (begin as usize).checked_sub(1) else {
+    let Some(mut offset) = (start as usize).checked_sub(1) else {
         return Err(bad_argument(lua, 3, "offset must be 1 or greater"));
     };
-    let mut format = Format::new(lua, watch, &text);
-    (format.total, format.room) = (at, data.len());
+    let mut format = Format::new(lua, watchdog, &text);
+    (format.total, format.room) = (offset, data.len());
     let mut values: Vec<Value> = Vec::new();
     let too_short = || too_short(lua);
     while let Some((item, bytes, padding)) = format.next()? {
-        at = at.wrapping_add(padding);
-        let rest = data.get(at..).filter(|rest| rest.len() >= bytes).ok_or_else(too_short)?;
-        let mut used = bytes;
+        offset = offset.wrapping_add(padding);
+        let rest = data.get(offset..).filter(|rest| rest.len() >= bytes).ok_or_else(too_short)?;
+        let mut consumed = bytes;
         let ordered = |bytes: &[u8]| -> Vec<u8> {
             match format.is_little {
                 true => bytes.to_vec(),
@@ -255,12 +255,12 @@ fn unpack(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
                 push_result(lua, &mut values, Value::Number(number))?;
             }
             Item::Float => {
-                let found = ordered(&rest[..4]).try_into().map(f32::from_le_bytes);
-                push_result(lua, &mut values, Value::Number(f64::from(found.unwrap_or_default())))?;
+                let float = ordered(&rest[..4]).try_into().map(f32::from_le_bytes);
+                push_result(lua, &mut values, Value::Number(f64::from(float.unwrap_or_default())))?;
             }
             Item::Double => {
-                let found = ordered(&rest[..8]).try_into().map(f64::from_le_bytes);
-                push_result(lua, &mut values, Value::Number(found.unwrap_or_default()))?;
+                let float = ordered(&rest[..8]).try_into().map(f64::from_le_bytes);
+                push_result(lua, &mut values, Value::Number(float.unwrap_or_default()))?;
             }
             Item::Fixed(0) => {
                 let length = match values.pop() {
@@ -269,7 +269,7 @@ fn unpack(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
                 };
                 let text = rest.get(..length).ok_or_else(too_short)?;
                 push_result(lua, &mut values, Value::String(lua.create_string(text)?))?;
-                used = length;
+                consumed = length;
             }
             Item::Fixed(_) => {
                 push_result(lua, &mut values, Value::String(lua.create_string(&rest[..bytes])?))?
@@ -278,14 +278,14 @@ fn unpack(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<MultiValue> {
                 let length = rest.iter().position(|byte| *byte == 0);
                 let length = length.ok_or_else(|| fail(lua, "unfinished string in data"))?;
                 push_result(lua, &mut values, Value::String(lua.create_string(&rest[..length])?))?;
-                used = length + 1;
+                consumed = length + 1;
             }
             Item::Padding => {}
         }
-        at += used;
-        format.total = at;
+        offset += consumed;
+        format.total = offset;
     }
-    push_result(lua, &mut values, Value::Number(at.wrapping_add(1).cast_signed() as f64))?;
+    push_result(lua, &mut values, Value::Number(offset.wrapping_add(1).cast_signed() as f64))?;
     Ok(MultiValue::from_vec(values))
 }
 
@@ -300,9 +300,9 @@ fn read(bytes: &[u8], is_signed: bool) -> f64 {
     ((number << unused).cast_signed() >> unused) as f64
 }
 
-fn size(lua: &Lua, watch: &Watch, args: MultiValue) -> Result<usize> {
+fn size(lua: &Lua, watchdog: &Watchdog, args: MultiValue) -> Result<usize> {
     let text = string(lua, &args, 0)?;
-    let mut format = Format::new(lua, watch, &text);
+    let mut format = Format::new(lua, watchdog, &text);
     format.is_lenient = true;
     while let Some((item, bytes, padding)) = format.next()? {
         let name = match item {

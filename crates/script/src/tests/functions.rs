@@ -6,7 +6,7 @@ use super::*;
 
 /// Executes requests in one interpreter, as a single write.
 pub(super) fn execute_all(requests: &[&[&str]]) -> Vec<Reply> {
-    let own: Vec<Vec<Bytes>> = requests
+    let owned: Vec<Vec<Bytes>> = requests
         .iter()
         .map(|words| words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect())
         .collect();
@@ -18,7 +18,7 @@ pub(super) fn execute_all(requests: &[&[&str]]) -> Vec<Reply> {
             Ok(command) => speculation.carry_out(&command),
             Err(refusal) => refusal,
         };
-        own.iter().map(run).collect()
+        owned.iter().map(run).collect()
     };
     std::thread::Builder::new().stack_size(STACK_BYTES).spawn(run).unwrap().join().unwrap()
 }
@@ -38,7 +38,7 @@ const COUNTER: &str = "#!lua name=counters
         flags = {'no-writes'}, description = 'reads'}";
 
 #[test]
-fn functions_are_called_until_their_library_goes() {
+fn function_lifecycle() {
     let replies = execute_all(&[
         &["FCALL", "add", "1", "k", "5"],
         &["FUNCTION", "LOAD", COUNTER],
@@ -72,7 +72,7 @@ fn functions_are_called_until_their_library_goes() {
 }
 
 #[test]
-fn a_library_sees_nothing_but_registration_while_it_is_loaded() {
+fn loading_exposes_only_registration() {
     for (line, expected) in [
         ("redis.call('PING')", "nonexistent global variable 'call'"),
         ("local x = string", "nonexistent global variable 'string'"),
@@ -85,13 +85,13 @@ fn a_library_sees_nothing_but_registration_while_it_is_loaded() {
         ("while true do redis.register_function('f', 1) end", "must be a function"),
     ] {
         let code = format!("#!lua name=a\n{line}");
-        let found = text(&execute_all(&[&["FUNCTION", "LOAD", &code]])[0]);
-        assert!(found.contains(expected), "{line}: {found}");
+        let reply = text(&execute_all(&[&["FUNCTION", "LOAD", &code]])[0]);
+        assert!(reply.contains(expected), "{line}: {reply}");
     }
 }
 
 #[test]
-fn a_function_sees_what_a_script_sees_but_keys() {
+fn function_environment_matches_scripts() {
     let library = |body: &str| {
         format!(
             "#!lua name=a\nlocal old = redis.register_function\nold('f', function(keys, args) {body} end)"
@@ -120,7 +120,7 @@ fn a_function_sees_what_a_script_sees_but_keys() {
 }
 
 #[test]
-fn names_of_libraries_and_functions_are_taken_once() {
+fn rejects_duplicate_names() {
     let library = |name: &str, function: &str| {
         format!("#!lua name={name}\nredis.register_function('{function}', function() end)")
     };
@@ -132,6 +132,6 @@ fn names_of_libraries_and_functions_are_taken_once() {
         &["FCALL", "f", "0"],
     ]);
     let replies: Vec<String> = replies.iter().map(text).collect();
-    let taken = ["ERR Function F already exists", "ERR Function g already exists"];
-    assert_eq!(replies, ["a", taken[0], "b", taken[1], "Nil"]);
+    let conflicts = ["ERR Function F already exists", "ERR Function g already exists"];
+    assert_eq!(replies, ["a", conflicts[0], "b", conflicts[1], "Nil"]);
 }

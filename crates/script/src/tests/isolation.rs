@@ -23,7 +23,7 @@ const WALK: &str = "
     end ";
 
 #[test]
-fn every_shared_table_refuses_every_kind_of_write() {
+fn shared_tables_are_read_only() {
     let script = "
         local tables = 0
         walk(function(t)
@@ -53,8 +53,8 @@ fn every_shared_table_refuses_every_kind_of_write() {
 }
 
 #[test]
-fn nothing_is_left_for_the_next_script() {
-    let look = "
+fn state_does_not_leak_between_scripts() {
+    let probe = "
         local function try(...) return select(2, pcall(...)) end
         return cjson.encode {
           #_G, #string, #ARGV, KEYS.leak or false, try(function() return leak end), 1 / 3,
@@ -62,7 +62,7 @@ fn nothing_is_left_for_the_next_script() {
           try(cjson.encode, {[100] = 1}), tostring(try(cjson.decode, 'nan')),
           cjson.encode_keep_buffer(), redis.call('get', 'k'), math.random(1e9),
         }";
-    let expected = run((), &["return 1", look]).remove(1);
+    let expected = run((), &["return 1", probe]).remove(1);
     assert!(expected.starts_with("[0,0,0,false,"), "{expected}");
     for attempt in [
         "leak = 1",
@@ -79,12 +79,12 @@ fn nothing_is_left_for_the_next_script() {
         "math.randomseed(7)",
         "math.random()",
     ] {
-        assert_eq!(run((), &[attempt, look])[1], expected, "{attempt}");
+        assert_eq!(run((), &[attempt, probe])[1], expected, "{attempt}");
     }
 }
 
 #[test]
-fn the_collector_cannot_be_switched_off() {
+fn gc_cannot_be_disabled() {
     let garbage = "
         for i = 1, 2000 do local _ = string.rep('x', 10000 + i) end
         return tostring(collectgarbage('count') < 4000)";
@@ -94,16 +94,16 @@ fn the_collector_cannot_be_switched_off() {
 }
 
 #[test]
-fn each_script_gets_other_random_numbers() {
-    let found = run((), &["return math.random(1e9)"; 2]);
-    assert_ne!(found[0], found[1]);
+fn random_seed_differs_per_script() {
+    let replies = run((), &["return math.random(1e9)"; 2]);
+    assert_ne!(replies[0], replies[1]);
 }
 
 #[test]
-fn environments_finalizers_and_the_system_are_out_of_reach() {
+fn unsafe_globals_are_absent() {
     for name in "getfenv setfenv newproxy debug io os package require dofile loadfile".split(' ') {
-        let found = run((), &[&format!("return {name}")]);
-        assert!(found[0].contains("nonexistent global variable"), "{name}: {}", found[0]);
+        let replies = run((), &[&format!("return {name}")]);
+        assert!(replies[0].contains("nonexistent global variable"), "{name}: {}", replies[0]);
     }
 }
 
@@ -135,7 +135,7 @@ fn bytecode_is_never_loaded() {
 }
 
 #[test]
-fn extreme_arguments_give_errors_or_results() {
+fn handles_extreme_arguments() {
     for (script, expected) in [
         ("return {unpack({1, 2, 3}, -2^31, 2^31 - 1)}", "too many results to unpack"),
         ("return {unpack({1, 2, 3}, 0, 2^31 - 1)}", "too many results to unpack"),
@@ -156,20 +156,20 @@ fn extreme_arguments_give_errors_or_results() {
         ),
         ("error('\\255')", "user_script:1: \u{fffd}"),
     ] {
-        let found = run((), &[script]);
-        assert!(found[0].contains(expected), "{script}: {}", found[0]);
+        let replies = run((), &[script]);
+        assert!(replies[0].contains(expected), "{script}: {}", replies[0]);
     }
 }
 
 #[test]
-fn a_script_takes_more_arguments_than_a_lua_call() {
+fn accepts_more_arguments_than_the_lua_stack() {
     let mut request = vec!["EVAL", "return #ARGV", "0"];
     request.resize(20_003, "argument");
     assert_eq!(execute_all(&[&request]), [Reply::Integer(20_000)]);
 }
 
 #[test]
-fn a_chunk_keeps_its_name_when_its_reader_collects_garbage() {
+fn chunk_name_survives_gc_during_load() {
     // The name ends at the zero byte, so only the parser refers to it. Were it freed, the other
     // strings of its size would take its memory.
     let script = "
@@ -184,7 +184,7 @@ fn a_chunk_keeps_its_name_when_its_reader_collects_garbage() {
 }
 
 #[test]
-fn a_log_message_is_one_bounded_line() {
+fn log_message_is_escaped_and_truncated() {
     struct Log(mpsc::Sender<String>);
 
     impl Control for Log {

@@ -27,9 +27,9 @@ impl Control for AfterLog {
     }
 
     fn look(&mut self) -> Option<Stop> {
-        let left = self.0.as_mut()?;
-        *left = left.saturating_sub(1);
-        (*left == 0).then(|| Stop::With(Bytes::from_static(b"ERR enough")))
+        let remaining = self.0.as_mut()?;
+        *remaining = remaining.saturating_sub(1);
+        (*remaining == 0).then(|| Stop::With(Bytes::from_static(b"ERR enough")))
     }
 }
 
@@ -51,7 +51,7 @@ const AMPLIFIERS: &str = "
     for i = 1, 30 do dag = {dag, dag, dag, dag} end ";
 
 #[test]
-fn whatever_a_script_builds_counts_against_its_memory() {
+fn all_allocations_count_against_the_limit() {
     for greedy in [
         "return string.rep('x', 2^31 - 1)",
         "while true do s = s .. s end",
@@ -82,9 +82,9 @@ fn whatever_a_script_builds_counts_against_its_memory() {
         "return #s:gsub('x', function() return s end)",
         "return #s:gsub('.+', string.rep('%0', 2000))",
     ] {
-        let found = run(Small, &[&format!("{AMPLIFIERS}{greedy}"), "return 'goes on'"]);
-        assert!(found[0].starts_with(OUT_OF_MEMORY), "{greedy}: {:.200}", found[0]);
-        assert_eq!(found[1], "goes on", "{greedy}");
+        let replies = run(Small, &[&format!("{AMPLIFIERS}{greedy}"), "return 'recovered'"]);
+        assert!(replies[0].starts_with(OUT_OF_MEMORY), "{greedy}: {:.200}", replies[0]);
+        assert_eq!(replies[1], "recovered", "{greedy}");
     }
 }
 
@@ -98,21 +98,21 @@ fn garbage_does_not_count() {
         "for i = 1, 500 do redis.call('setnx', 'k', s) end",
         "for i = 1, 500 do cmsgpack.pack(s, i) end",
     ] {
-        let found = run(Small, &[&format!("{AMPLIFIERS}{wasteful} return 'fits'")]);
-        assert_eq!(found, ["fits"], "{wasteful}");
+        let replies = run(Small, &[&format!("{AMPLIFIERS}{wasteful} return 'fits'")]);
+        assert_eq!(replies, ["fits"], "{wasteful}");
     }
 }
 
 #[test]
-fn cached_scripts_do_not_use_up_the_memory() {
+fn script_cache_does_not_exhaust_memory() {
     let scripts: Vec<String> =
         (0..100).map(|number| format!("return #'{number:03}{}'", "x".repeat(200_000))).collect();
-    let found = run(Small, &scripts.iter().map(String::as_str).collect::<Vec<_>>());
-    assert_eq!(found, ["Integer(200003)"; 100]);
+    let replies = run(Small, &scripts.iter().map(String::as_str).collect::<Vec<_>>());
+    assert_eq!(replies, ["Integer(200003)"; 100]);
 }
 
 #[test]
-fn the_scripts_of_a_transaction_share_the_limit_and_fail_together() {
+fn transaction_scripts_share_the_limit() {
     let state = MemoryState(Machine::open(MemStore::new()).unwrap());
     let mut engine = Engine::new(1, Small).unwrap();
     for (script, count, fits) in [
@@ -134,7 +134,7 @@ fn the_scripts_of_a_transaction_share_the_limit_and_fail_together() {
 }
 
 #[test]
-fn a_library_cannot_multiply_its_descriptions() {
+fn function_descriptions_are_charged() {
     let code = "#!lua name=a
         local s = ('x'):rep(2^16)
         for i = 1, 200 do
@@ -149,7 +149,7 @@ fn a_library_cannot_multiply_its_descriptions() {
 
 /// Each of these would finish within a few thousand instructions if only instructions counted.
 #[test]
-fn one_long_call_or_instruction_can_be_stopped() {
+fn long_operations_can_be_stopped() {
     let prelude = "
         local numbers, sparse, sink = {}, {}
         for i = 1, 50000 do numbers[i], sparse[i] = i * 7919 % 50021, i end
@@ -190,8 +190,8 @@ fn one_long_call_or_instruction_can_be_stopped() {
         "local function f(n) if n > 0 then for i = 1, 9 do coroutine.wrap(f)(n - 1) end end end f(99)",
     ] {
         let script = format!("{AMPLIFIERS}{prelude}{long}");
-        let found = run(AfterLog::default(), &[&script]);
-        assert!(found[0].starts_with("ERR enough"), "{long}: {:.200}", found[0]);
+        let replies = run(AfterLog::default(), &[&script]);
+        assert!(replies[0].starts_with("ERR enough"), "{long}: {:.200}", replies[0]);
     }
 }
 
@@ -207,7 +207,7 @@ fn colliding_keys_cost_fuel() {
 }
 
 #[test]
-fn a_quadratic_rehash_can_be_stopped() {
+fn quadratic_rehash_can_be_stopped() {
     // A table with 2^n nodes takes a number's hash modulo 2^n - 1. So these keys all collide once
     // the last one doubles the table, and not before.
     let script = "
@@ -220,7 +220,7 @@ fn a_quadratic_rehash_can_be_stopped() {
 }
 
 #[test]
-fn compiling_can_be_put_off() {
+fn slow_compilation_is_deferred() {
     let quadratic = format!("return x{}", " or x".repeat(20_000));
     let library = format!("#!lua name=a\n{quadratic}");
     for words in
@@ -239,26 +239,26 @@ fn compiling_can_be_put_off() {
 }
 
 #[test]
-fn a_large_ordinary_script_compiles_without_being_put_off() {
+fn large_script_compiles_without_deferral() {
     let lines = (0..5000).map(|line| format!("if ARGV[{line}] then return 'line {line}' end\n"));
     let script = Bytes::from(lines.collect::<String>());
     assert_eq!(Engine::new(1, After(2, Stop::Later)).unwrap().check(&script), Ok(()));
 }
 
 #[test]
-fn similar_strings_cost_no_more_than_different_ones() {
+fn interning_similar_strings_is_linear() {
     // Every comparison with an interned string costs fuel.
-    let looks = |count: usize, before: usize, after: usize| {
+    let polls = |count: usize, before: usize, after: usize| {
         let script = format!(
             "local before, after, t = ('x'):rep({before}), ('x'):rep({after}), {{}}
              for i = 1, {count} do t[before .. 100000 + i .. after] = i end"
         );
-        let looks = Arc::new(AtomicUsize::new(0));
-        assert_eq!(run(Count(Arc::clone(&looks)), &[&script]), ["Nil"]);
-        looks.load(Ordering::Relaxed)
+        let polls = Arc::new(AtomicUsize::new(0));
+        assert_eq!(run(Count(Arc::clone(&polls)), &[&script]), ["Nil"]);
+        polls.load(Ordering::Relaxed)
     };
     for (before, after) in [(7, 480), (250, 250), (300, 200), (500, 0), (20, 100)] {
-        let (few, many) = (looks(1000, before, after), looks(8000, before, after));
-        assert!(many < 12 * few, "{before}, {after}: {few} looks, then {many}");
+        let (few, many) = (polls(1000, before, after), polls(8000, before, after));
+        assert!(many < 12 * few, "{before}, {after}: {few} polls, then {many}");
     }
 }

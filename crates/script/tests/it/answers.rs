@@ -10,42 +10,42 @@ use crate::redis::{Frame, Protocol, Server};
 use crate::state::run;
 
 #[test]
-fn scripts_answer_as_written() {
-    let mut wrong = Vec::new();
+fn replies_match_golden_files() {
+    let mut mismatches = Vec::new();
     for (path, lines) in files() {
         let (texts, expected): (Vec<_>, Vec<_>) =
             lines.iter().map(|line| line.rsplit_once(" => ").expect(line)).unzip();
         let replies = run(texts.iter().map(|text| script(text)).collect());
         for ((text, expected), reply) in texts.iter().zip(expected).zip(replies) {
-            let found = format!("{:?}", Frame::of(&reply, Protocol::Resp2));
-            if found != expected {
-                wrong.push(format!(
-                    "{}: {text}\n  ours:  {found}\n  redis: {expected}",
+            let actual = format!("{:?}", Frame::of(&reply, Protocol::Resp2));
+            if actual != expected {
+                mismatches.push(format!(
+                    "{}: {text}\n  ours:  {actual}\n  redis: {expected}",
                     path.display()
                 ));
             }
         }
     }
-    assert!(wrong.is_empty(), "{} differ\n{}", wrong.len(), wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{} differ\n{}", mismatches.len(), mismatches.join("\n"));
 }
 
 #[test]
-fn written_answers_are_those_of_redis() {
+fn golden_files_match_redis() {
     let Some(server) = Server::start() else { return };
     let rewrite = std::env::var_os("KONTIKI_REWRITE").is_some();
     for (path, lines) in files() {
         let mut redis = server.connect(Protocol::Resp2);
-        let written = lines.iter().map(|line| {
+        let recorded = lines.iter().map(|line| {
             let text = line.rsplit_once(" => ").map_or(line.as_str(), |(text, _)| text);
             redis.call(&["FLUSHALL"]);
             let answer = redis.call(&[b"EVAL".as_slice(), &script(text), b"0"]);
             format!("{text} => {answer:?}")
         });
-        let written: Vec<String> = written.collect();
+        let recorded: Vec<String> = recorded.collect();
         if rewrite {
-            std::fs::write(&path, written.join("\n") + "\n").unwrap();
+            std::fs::write(&path, recorded.join("\n") + "\n").unwrap();
         } else {
-            assert_eq!(lines, written, "{}", path.display());
+            assert_eq!(lines, recorded, "{}", path.display());
         }
     }
 }
@@ -55,9 +55,9 @@ fn script(line: &str) -> Vec<u8> {
 }
 
 fn files() -> Vec<(PathBuf, Vec<String>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/answers");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/answers");
     let mut paths: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let file = |path: PathBuf| {
         let text = std::fs::read_to_string(&path).unwrap();

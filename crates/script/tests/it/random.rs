@@ -76,8 +76,8 @@ impl Random {
         from[self.below(from.len())].to_owned()
     }
 
-    fn some(&mut self, from: &[&str], most: usize) -> String {
-        (0..self.below(most + 1)).map(|_| self.pick(from)).collect()
+    fn some(&mut self, from: &[&str], count_max: usize) -> String {
+        (0..self.below(count_max + 1)).map(|_| self.pick(from)).collect()
     }
 }
 
@@ -193,8 +193,8 @@ fn value(random: &mut Random, depth: usize) -> String {
             return value;
         }
     };
-    let items = (0..count).map(|at| match random.below(3) {
-        0 => format!("k{at} = {}", plain(random)),
+    let items = (0..count).map(|index| match random.below(3) {
+        0 => format!("k{index} = {}", plain(random)),
         _ => plain(random),
     });
     format!("{{{}}}", items.collect::<Vec<_>>().join(", "))
@@ -202,8 +202,9 @@ fn value(random: &mut Random, depth: usize) -> String {
 
 fn script(random: &mut Random) -> String {
     let (name, kinds) = CALLS[random.below(CALLS.len())];
-    let least = kinds.len().min(1 + random.below(kinds.len() + 1));
-    let args: Vec<String> = kinds.chars().take(least).map(|kind| argument(kind, random)).collect();
+    let arg_count = kinds.len().min(1 + random.below(kinds.len() + 1));
+    let args: Vec<String> =
+        kinds.chars().take(arg_count).map(|kind| argument(kind, random)).collect();
     let args = args.iter().map(|arg| format!(", {arg}")).collect::<String>();
     format!("return all(pcall({name}{args}))")
 }
@@ -212,7 +213,7 @@ fn script(random: &mut Random) -> String {
 const SCRIPTS: usize = 2_000;
 
 #[test]
-fn random_calls_come_to_what_they_do_in_redis() {
+fn random_calls_match_redis() {
     let Some(server) = Server::start() else { return };
     let is_full = std::env::var_os("KONTIKI_ACCEPTANCE").is_some_and(|form| form == "full");
     for seed in 0..if is_full { 100 } else { 1 } {
@@ -227,14 +228,14 @@ fn compare(server: &Server, seed: u64) {
     let texts: Vec<Vec<u8>> = texts.collect();
     let ours = run(texts.clone());
     let mut redis = server.connect(Protocol::Resp2);
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for ((script, text), ours) in scripts.iter().zip(&texts).zip(ours) {
         let theirs = redis.call(&[b"EVAL".as_slice(), text, b"0"]);
         let ours = Frame::of(&ours, Protocol::Resp2);
         if ours != theirs {
-            wrong.push(format!("{script}\n  ours:  {ours:?}\n  redis: {theirs:?}"));
+            mismatches.push(format!("{script}\n  ours:  {ours:?}\n  redis: {theirs:?}"));
         }
     }
-    let shown = wrong.iter().take(40).cloned().collect::<Vec<_>>().join("\n");
-    assert!(wrong.is_empty(), "seed {seed}: {} differ\n{shown}", wrong.len());
+    let report = mismatches.iter().take(40).cloned().collect::<Vec<_>>().join("\n");
+    assert!(mismatches.is_empty(), "seed {seed}: {} differ\n{report}", mismatches.len());
 }

@@ -1,9 +1,9 @@
 //! Per-command accounting for the node's statistics and slow log.
 //!
 //! A command's latency runs from when it is read until its answer is known, which for a write is
-//! after a majority has it on disk. Timestamps come from the driver ([`set_clock`](super::Connection::set_clock)).
-//! The connection reads the clock itself only for potentially slow commands that it executes
-//! locally.
+//! after a majority has it on disk. Timestamps come from the driver
+//! ([`set_clock`](super::Connection::set_clock)). The connection reads the clock itself only for
+//! potentially slow commands that it executes locally.
 //!
 //! Invariant: `arguments` holds the arguments of every held-back or queued command, in order.
 

@@ -1,6 +1,6 @@
 //! A client's identity and per-connection options.
 //!
-//! Invariant: the protocol, database and user in `description` mirror the fields of the same names.
+//! Invariant: the protocol, database and user in `description` mirror this type's own fields.
 
 pub(crate) mod auth;
 

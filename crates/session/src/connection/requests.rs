@@ -69,7 +69,7 @@ impl Connection {
                 let read = Read::Versions { keys: keys.clone() };
                 (CommandState::Watching(keys), to, Ask::Read(read))
             }
-            HeldCommand::Users(about) => match self.submit_users(about, host) {
+            HeldCommand::Users(command) => match self.submit_users(command, host) {
                 Ok(submitted) => submitted,
                 Err(refusal) => return self.enqueue(CommandState::Ready(refusal), silent),
             },

@@ -168,9 +168,9 @@ impl PubSub for FakeHost {
     }
 
     fn publish(&self, message: Message) -> usize {
-        let mut heard = self.heard.borrow_mut();
-        let hand = |connection, one| heard.push((connection, one));
-        let count = self.subscriptions.borrow().spread(&message, hand);
+        let mut pushes = self.heard.borrow_mut();
+        let deliver = |connection, push| pushes.push((connection, push));
+        let count = self.subscriptions.borrow().spread(&message, deliver);
         self.published.borrow_mut().push(message);
         count
     }

@@ -5,17 +5,22 @@ use mlua::{Lua, Result, Value};
 use super::{DEPTH_MAX, Invalid, Settings};
 use crate::failure::fail;
 use crate::memory::Charge;
-use crate::watchdog::Watch;
+use crate::watchdog::Watchdog;
 
 /// Decodes JSON text into a Lua value.
-pub(super) fn decode(lua: &Lua, watch: &Watch, text: &[u8], settings: Settings) -> Result<Value> {
+pub(super) fn decode(
+    lua: &Lua,
+    watchdog: &Watchdog,
+    text: &[u8],
+    settings: Settings,
+) -> Result<Value> {
     if text.len() >= 2 && (text[0] == 0 || text[1] == 0) {
         return Err(fail(lua, "JSON parser does not support UTF-16 or UTF-32"));
     }
     // The unescaped strings alive at any one time are at most as long as the input.
-    let mut strings = Charge::new(lua, watch);
+    let mut strings = Charge::new(lua, watchdog);
     strings.add(text.len())?;
-    let mut parser = Parser { lua, watch, text, at: 0, settings, depth: 0 };
+    let mut parser = Parser { lua, watchdog, text, at: 0, settings, depth: 0 };
     let first = parser.next();
     let value = parser.value(first)?;
     match parser.next() {
@@ -54,7 +59,7 @@ impl Token {
             Self::Colon => "T_COLON",
             Self::Comma => "T_COMMA",
             Self::End => "T_END",
-            Self::Error(what) => what,
+            Self::Error(description) => description,
         }
     }
 }
@@ -67,7 +72,7 @@ struct SpannedToken {
 
 struct Parser<'a> {
     lua: &'a Lua,
-    watch: &'a Watch,
+    watchdog: &'a Watchdog,
     text: &'a [u8],
     at: usize,
     settings: Settings,
@@ -75,29 +80,30 @@ struct Parser<'a> {
 }
 
 impl Parser<'_> {
-    fn expected(&self, wanted: &str, found: &SpannedToken) -> mlua::Error {
-        let (name, at) = (found.token.name(), found.at + 1);
-        fail(self.lua, &format!("Expected {wanted} but found {name} at character {at}"))
+    fn expected(&self, expected: &str, next: &SpannedToken) -> mlua::Error {
+        let (name, pos) = (next.token.name(), next.at + 1);
+        fail(self.lua, &format!("Expected {expected} but found {name} at character {pos}"))
     }
 
-    fn value(&mut self, found: SpannedToken) -> Result<Value> {
-        self.watch.spend(1)?;
-        Ok(match found.token {
+    fn value(&mut self, next: SpannedToken) -> Result<Value> {
+        self.watchdog.spend(1)?;
+        Ok(match next.token {
             Token::Text(text) => Value::String(self.lua.create_string(text)?),
             Token::Number(number) => Value::Number(number),
             Token::Boolean(value) => Value::Boolean(value),
             Token::Null => Value::NULL,
             Token::ObjectBegin => self.object()?,
             Token::ArrayBegin => self.array()?,
-            _ => return Err(self.expected("value", &found)),
+            _ => return Err(self.expected("value", &next)),
         })
     }
 
     fn deeper(&mut self) -> Result<()> {
         self.depth += 1;
         if self.depth > self.settings.decode_depth.min(DEPTH_MAX) {
-            let (depth, at) = (self.depth, self.at);
-            let text = format!("Found too many nested data structures ({depth}) at character {at}");
+            let (depth, pos) = (self.depth, self.at);
+            let text =
+                format!("Found too many nested data structures ({depth}) at character {pos}");
             return Err(fail(self.lua, &text));
         }
         Ok(())
@@ -106,23 +112,23 @@ impl Parser<'_> {
     fn object(&mut self) -> Result<Value> {
         self.deeper()?;
         let table = self.lua.create_table()?;
-        let mut found = self.next();
-        if !matches!(found.token, Token::ObjectEnd) {
+        let mut next = self.next();
+        if !matches!(next.token, Token::ObjectEnd) {
             loop {
-                let Token::Text(key) = found.token else {
-                    return Err(self.expected("object key string", &found));
+                let Token::Text(key) = next.token else {
+                    return Err(self.expected("object key string", &next));
                 };
-                found = self.next();
-                if !matches!(found.token, Token::Colon) {
-                    return Err(self.expected("colon", &found));
+                next = self.next();
+                if !matches!(next.token, Token::Colon) {
+                    return Err(self.expected("colon", &next));
                 }
                 let value = self.next();
                 table.raw_set(self.lua.create_string(key)?, self.value(value)?)?;
-                found = self.next();
-                match found.token {
+                next = self.next();
+                match next.token {
                     Token::ObjectEnd => break,
-                    Token::Comma => found = self.next(),
-                    _ => return Err(self.expected("comma or object end", &found)),
+                    Token::Comma => next = self.next(),
+                    _ => return Err(self.expected("comma or object end", &next)),
                 }
             }
         }
@@ -133,15 +139,15 @@ impl Parser<'_> {
     fn array(&mut self) -> Result<Value> {
         self.deeper()?;
         let table = self.lua.create_table()?;
-        let mut found = self.next();
-        if !matches!(found.token, Token::ArrayEnd) {
-            for place in 1.. {
-                table.raw_set(place, self.value(found)?)?;
-                found = self.next();
-                match found.token {
+        let mut next = self.next();
+        if !matches!(next.token, Token::ArrayEnd) {
+            for index in 1.. {
+                table.raw_set(index, self.value(next)?)?;
+                next = self.next();
+                match next.token {
                     Token::ArrayEnd => break,
-                    Token::Comma => found = self.next(),
-                    _ => return Err(self.expected("comma or array end", &found)),
+                    Token::Comma => next = self.next(),
+                    _ => return Err(self.expected("comma or array end", &next)),
                 }
             }
         }
@@ -153,9 +159,11 @@ impl Parser<'_> {
         while let Some(b' ' | b'\t' | b'\n' | b'\r') = self.text.get(self.at) {
             self.at += 1;
         }
-        let at = self.at;
-        let Some(&byte) = self.text.get(at) else { return SpannedToken { token: Token::End, at } };
-        let one = match byte {
+        let pos = self.at;
+        let Some(&byte) = self.text.get(pos) else {
+            return SpannedToken { token: Token::End, at: pos };
+        };
+        let punctuation = match byte {
             b'{' => Some(Token::ObjectBegin),
             b'}' => Some(Token::ObjectEnd),
             b'[' => Some(Token::ArrayBegin),
@@ -164,14 +172,14 @@ impl Parser<'_> {
             b':' => Some(Token::Colon),
             _ => None,
         };
-        if let Some(token) = one {
+        if let Some(token) = punctuation {
             self.at += 1;
-            return SpannedToken { token, at };
+            return SpannedToken { token, at: pos };
         }
         if byte == b'"' {
             return self.string();
         }
-        let rest = &self.text[at..];
+        let rest = &self.text[pos..];
         for (word, token) in [
             (&b"true"[..], Token::Boolean(true)),
             (b"false", Token::Boolean(false)),
@@ -179,7 +187,7 @@ impl Parser<'_> {
         ] {
             if rest.starts_with(word) {
                 self.at += word.len();
-                return SpannedToken { token, at };
+                return SpannedToken { token, at: pos };
             }
         }
         let token = match number(rest) {
@@ -190,7 +198,7 @@ impl Parser<'_> {
             _ if matches!(byte, b'-' | b'0'..=b'9') => Token::Error("invalid number"),
             _ => Token::Error("invalid token"),
         };
-        SpannedToken { token, at }
+        SpannedToken { token, at: pos }
     }
 
     /// Returns whether this number syntax is allowed. Strict JSON has no hexadecimal or infinite
@@ -203,20 +211,20 @@ impl Parser<'_> {
     }
 
     fn string(&mut self) -> SpannedToken {
-        let begin = self.at;
+        let start = self.at;
         self.at += 1;
         let mut text = Vec::new();
-        let error = |at, what| SpannedToken { token: Token::Error(what), at };
+        let error = |pos, description| SpannedToken { token: Token::Error(description), at: pos };
         loop {
-            let at = self.at;
-            match self.text.get(at) {
-                None => return error(at, "unexpected end of string"),
+            let pos = self.at;
+            match self.text.get(pos) {
+                None => return error(pos, "unexpected end of string"),
                 Some(b'"') => {
                     self.at += 1;
-                    return SpannedToken { token: Token::Text(text), at: begin };
+                    return SpannedToken { token: Token::Text(text), at: start };
                 }
                 Some(b'\\') => {
-                    let plain = match self.text.get(at + 1) {
+                    let unescaped = match self.text.get(pos + 1) {
                         Some(byte @ (b'"' | b'\\' | b'/')) => *byte,
                         Some(b'b') => 8,
                         Some(b't') => b'\t',
@@ -225,11 +233,11 @@ impl Parser<'_> {
                         Some(b'r') => b'\r',
                         Some(b'u') => match self.unicode(&mut text) {
                             true => continue,
-                            false => return error(at, "invalid unicode escape code"),
+                            false => return error(pos, "invalid unicode escape code"),
                         },
-                        _ => return error(at, "invalid escape code"),
+                        _ => return error(pos, "invalid escape code"),
                     };
-                    text.push(plain);
+                    text.push(unescaped);
                     self.at += 2;
                 }
                 Some(&byte) => {
@@ -241,8 +249,8 @@ impl Parser<'_> {
     }
 
     /// Parses the four hexadecimal digits of a `\u` escape.
-    fn code_unit(&self, at: usize) -> Option<u32> {
-        let digits = self.text.get(at..at + 6)?.strip_prefix(b"\\u")?;
+    fn code_unit(&self, pos: usize) -> Option<u32> {
+        let digits = self.text.get(pos..pos + 6)?.strip_prefix(b"\\u")?;
         digits.iter().try_fold(0, |code, digit| Some(code << 4 | (*digit as char).to_digit(16)?))
     }
 
@@ -291,12 +299,12 @@ fn number(text: &[u8]) -> Option<(f64, usize)> {
             return Some((signed(value), sign + 2 + digits));
         }
     }
-    let whole = count(0, u8::is_ascii_digit);
-    let mut length = whole;
-    if rest.get(whole) == Some(&b'.') {
-        let fraction = count(whole + 1, u8::is_ascii_digit);
-        if whole + fraction > 0 {
-            length = whole + 1 + fraction;
+    let integer_digits = count(0, u8::is_ascii_digit);
+    let mut length = integer_digits;
+    if rest.get(integer_digits) == Some(&b'.') {
+        let fraction = count(integer_digits + 1, u8::is_ascii_digit);
+        if integer_digits + fraction > 0 {
+            length = integer_digits + 1 + fraction;
         }
     }
     if length == 0 {

@@ -6,30 +6,30 @@ use super::{DEPTH_MAX, Invalid, Settings};
 use crate::failure::{fail, type_name};
 use crate::memory::Buffer;
 use crate::numbers;
-use crate::watchdog::Watch;
+use crate::watchdog::Watchdog;
 
 /// Encodes a Lua value as JSON.
 pub(super) fn encode(
     lua: &Lua,
-    watch: &Watch,
+    watchdog: &Watchdog,
     value: &Value,
     settings: Settings,
 ) -> Result<LuaString> {
-    let mut encoder = Encoder { lua, watch, settings, out: Buffer::new(lua, watch) };
+    let mut encoder = Encoder { lua, watchdog, settings, out: Buffer::new(lua, watchdog) };
     encoder.value(value, 0)?;
     encoder.out.finish()
 }
 
 struct Encoder<'a> {
     lua: &'a Lua,
-    watch: &'a Watch,
+    watchdog: &'a Watchdog,
     settings: Settings,
     out: Buffer<'a>,
 }
 
 impl Encoder<'_> {
     fn value(&mut self, value: &Value, depth: i32) -> Result<()> {
-        self.watch.spend(1)?;
+        self.watchdog.spend(1)?;
         match value {
             Value::String(text) => self.string(&text.as_bytes())?,
             Value::Integer(number) => self.number(*number as f64)?,
@@ -54,8 +54,8 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn refuse(&self, value: &Value, why: &str) -> mlua::Error {
-        fail(self.lua, &format!("Cannot serialise {}: {why}", type_name(value)))
+    fn refuse(&self, value: &Value, reason: &str) -> mlua::Error {
+        fail(self.lua, &format!("Cannot serialise {}: {reason}", type_name(value)))
     }
 
     /// Returns the largest key if the table is an array, meaning that all keys are positive
@@ -63,17 +63,17 @@ impl Encoder<'_> {
     fn array_length(&self, table: &Table) -> Result<Option<usize>> {
         let (mut largest, mut items, mut is_array) = (0, 0_usize, true);
         table.for_each(|key: Value, _: Value| {
-            let place = match key {
-                Value::Integer(place) => Some(place),
-                Value::Number(place) if place.fract() == 0.0 => Some(place as i64),
+            let index = match key {
+                Value::Integer(index) => Some(index),
+                Value::Number(index) if index.fract() == 0.0 => Some(index as i64),
                 _ => None,
             };
-            match place.and_then(|place| usize::try_from(place).ok()).filter(|place| *place > 0) {
-                Some(place) => largest = largest.max(place),
+            match index.and_then(|index| usize::try_from(index).ok()).filter(|index| *index > 0) {
+                Some(index) => largest = largest.max(index),
                 None => is_array = false,
             }
             items += 1;
-            self.watch.spend(1)
+            self.watchdog.spend(1)
         })?;
         if !is_array {
             return Ok(None);
@@ -91,11 +91,11 @@ impl Encoder<'_> {
 
     fn array(&mut self, table: &Table, length: usize, depth: i32) -> Result<()> {
         self.out.push(b'[')?;
-        for at in 1..=length {
-            if at > 1 {
+        for index in 1..=length {
+            if index > 1 {
                 self.out.push(b',')?;
             }
-            self.value(&table.raw_get(at)?, depth)?;
+            self.value(&table.raw_get(index)?, depth)?;
         }
         self.out.push(b']')
     }
@@ -146,9 +146,9 @@ impl Encoder<'_> {
 
     fn string(&mut self, text: &[u8]) -> Result<()> {
         self.out.push(b'"')?;
-        for (at, &byte) in text.iter().enumerate() {
-            if at % 4096 == 4095 {
-                self.watch.spend(4096)?;
+        for (index, &byte) in text.iter().enumerate() {
+            if index % 4096 == 4095 {
+                self.watchdog.spend(4096)?;
             }
             match byte {
                 b'"' => self.out.extend(b"\\\"")?,

@@ -234,7 +234,7 @@ mod tests {
     fn chained_writes_are_pipelined() {
         let mut in_flight = InFlight::default();
         in_flight.begin_write(slot(1), Seq(1));
-        assert!(!in_flight.may_write(OrderScope::Chain), "the chain has one beginning");
+        assert!(!in_flight.may_write(OrderScope::Chain), "a chain starts only when idle");
         in_flight.end_write(slot(1));
         assert_eq!(in_flight.begin_write(OrderScope::Chain, Seq(2)), None);
         assert!(in_flight.may_write(OrderScope::Chain) && !in_flight.may_write(slot(1)));

@@ -73,7 +73,7 @@ impl Connection {
             }
             ("trackinginfo", []) => self.tracking.info(self.client.id(), host),
             ("getredir", []) => self.tracking.redirect_reply(),
-            ("caching", [answer]) => self.tracking.set_caching(answer),
+            ("caching", [value]) => self.tracking.set_caching(value),
             ("unblock", [id, reason @ ..]) if reason.len() <= 1 => unblock(id, reason, host),
             ("pause", [timeout, mode @ ..]) if mode.len() <= 1 => {
                 pause(timeout, mode.first(), host)

@@ -115,7 +115,10 @@ impl Client {
                 Parsed::Write(Write::decode(&request.command).expect("well-formed"))
             }
         };
-        self.requests.drain(..).map(|one| (one.ticket, one.to, parsed(one.ask))).collect()
+        self.requests
+            .drain(..)
+            .map(|Request { ticket, to, ask }| (ticket, to, parsed(ask)))
+            .collect()
     }
 
     /// Returns the only pending request.
