@@ -17,7 +17,7 @@ const HANDOFF_SEEDS_MAX: &str = "400";
 
 pub(super) fn run(context: &Context) -> Result<Figures> {
     if context.small {
-        return discovery::run(context, "kontiki-sim", &["each_seed_passes"]);
+        return discovery::run(context, "kontiki-sim", &["detects_quick_bugs"]);
     }
     by_search(context, &[SEARCHES, SEEDS_MAX, "store"], LEAST)
 }
@@ -25,7 +25,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
 /// Searches for the injected slot migration bugs, which need a sharded cluster.
 pub(in crate::acceptance) fn of_handoff(context: &Context) -> Result<Figures> {
     if context.small {
-        return discovery::run(context, "kontiki-sim", &["of_the_handoff"]);
+        return discovery::run(context, "kontiki-sim", &["detects_migration_bugs"]);
     }
     by_search(context, &[SEARCHES, HANDOFF_SEEDS_MAX, "handoff"], HANDOFF_LEAST)
 }
