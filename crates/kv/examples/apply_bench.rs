@@ -31,22 +31,26 @@ fn main() {
     run("INCR k", 64, |key, _| vec![b"INCR".to_vec(), key]);
     // Each case builds a single collection with at least as many elements as there are keys.
     let number = |number: u64| number.to_string().into_bytes();
-    let scattered = |at| number(scatter(at + 1) % KEYS);
-    run("ZADD z score k", 64, |key, at| vec![b"ZADD".to_vec(), b"z".to_vec(), scattered(at), key]);
-    run("HSET h k v", 64, |key, at| vec![b"HSET".to_vec(), b"h".to_vec(), key, scattered(at)]);
-    run("SADD s new", 64, |_, at| vec![b"SADD".to_vec(), b"s".to_vec(), number(at)]);
+    let scattered = |index| number(scatter(index + 1) % KEYS);
+    run("ZADD z score k", 64, |key, index| {
+        vec![b"ZADD".to_vec(), b"z".to_vec(), scattered(index), key]
+    });
+    run("HSET h k v", 64, |key, index| {
+        vec![b"HSET".to_vec(), b"h".to_vec(), key, scattered(index)]
+    });
+    run("SADD s new", 64, |_, index| vec![b"SADD".to_vec(), b"s".to_vec(), number(index)]);
     run("SADD s k", 64, |key, _| vec![b"SADD".to_vec(), b"s".to_vec(), key]);
     run("RPUSH l new", 64, |key, _| vec![b"RPUSH".to_vec(), b"l".to_vec(), key]);
 }
 
 fn run(name: &str, batch: usize, request: impl Fn(Vec<u8>, u64) -> Vec<Vec<u8>>) {
-    if std::env::args().nth(1).is_some_and(|wanted| !name.contains(&wanted)) {
+    if std::env::args().nth(1).is_some_and(|filter| !name.contains(&filter)) {
         return;
     }
     let mut machine = Machine::open(MemStore::new()).expect("an empty store opens");
     let mut entries = Vec::with_capacity(batch);
     let mut outcomes: Vec<Outcome> = Vec::new();
-    let mut spent = Duration::ZERO;
+    let mut elapsed = Duration::ZERO;
     for number in 0..KEYS + ENTRIES {
         let key = if number < KEYS { number } else { scatter(number) % KEYS };
         let payload = proposal(number, request(format!("key:{key:012}").into_bytes(), number));
@@ -57,13 +61,13 @@ fn run(name: &str, batch: usize, request: impl Fn(Vec<u8>, u64) -> Vec<Vec<u8>>)
         let start = cpu_time();
         machine.apply(&entries, &mut outcomes).expect("entries apply");
         if number >= KEYS {
-            spent += cpu_time() - start;
+            elapsed += cpu_time() - start;
         }
         assert!(outcomes.iter().all(|outcome| matches!(outcome.verdict, Verdict::Done(_))));
         outcomes.clear();
         entries.clear();
     }
-    let per_entry = spent.as_nanos() as f64 / ENTRIES as f64;
+    let per_entry = elapsed.as_nanos() as f64 / ENTRIES as f64;
     println!("{name:16} batches of {batch:3}: {per_entry:6.0} ns per entry");
     if batch == 512 {
         query(&machine);
@@ -73,7 +77,7 @@ fn run(name: &str, batch: usize, request: impl Fn(Vec<u8>, u64) -> Vec<Vec<u8>>)
 /// Measures the store's minimum work for a SET: one lookup and one put.
 fn store_alone() {
     let mut store = MemStore::new();
-    let mut spent = Duration::ZERO;
+    let mut elapsed = Duration::ZERO;
     let mut batch = WriteSet::new();
     for number in 0..KEYS + ENTRIES {
         let key = if number < KEYS { number } else { scatter(number) % KEYS };
@@ -90,10 +94,10 @@ fn store_alone() {
         }
         store.commit(&mut batch, LogId::ZERO).expect("memory does not fail");
         if number >= KEYS {
-            spent += cpu_time() - start;
+            elapsed += cpu_time() - start;
         }
     }
-    let per_entry = spent.as_nanos() as f64 / ENTRIES as f64;
+    let per_entry = elapsed.as_nanos() as f64 / ENTRIES as f64;
     println!("{:16} batches of  64: {per_entry:6.0} ns per entry", "the store alone");
 }
 
@@ -128,13 +132,13 @@ fn proposal(number: u64, request: Vec<Vec<u8>>) -> Bytes {
     let Ok(Parsed::Write(write)) = command::parse(&args, 0) else { panic!("not a write") };
     let mut command = Vec::new();
     write.encode(&mut command);
-    let stamp = 1_000_000 + number / 50;
+    let timestamp = 1_000_000 + number / 50;
     let (client, seq) = (number % CLIENTS, Seq(number / CLIENTS + 1));
     let client = ClientId { incarnation: Incarnation(1), boot: 1, connection: client };
-    let (deadline, slot) = (LogTime(stamp + 30_000), Slot::of(&args[1]));
+    let (deadline, slot) = (LogTime(timestamp + 30_000), Slot::of(&args[1]));
     let command = command.into();
     let request = WriteRequest { client, seq, low: seq, deadline, after: None, slot, command };
-    Proposal::write(LogTime(stamp), request).to_bytes()
+    Proposal::write(LogTime(timestamp), request).to_bytes()
 }
 
 /// Scatters consecutive numbers (Fibonacci hashing).

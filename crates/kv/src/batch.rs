@@ -104,12 +104,12 @@ type HeaderAndRow = (Header, Row);
 
 impl<S: Store> Batch<'_, S> {
     /// Returns the key's row in the live incarnation, even if it has expired.
-    fn row(&self, place: ScanPosition, key: &[u8]) -> Option<HeaderAndRow> {
+    fn row(&self, position: ScanPosition, key: &[u8]) -> Option<HeaderAndRow> {
         if PageKey::is_one(key) {
             return None;
         }
-        let incarnation = self.tables.slots.get(place.slot()).incarnation;
-        let row_key = layout::data(place, incarnation, key);
+        let incarnation = self.tables.slots.get(position.slot()).incarnation;
+        let row_key = layout::data(position, incarnation, key);
         let row = match self.overlay.get(&row_key) {
             Some(changed) => changed.clone(),
             None => self.read_store(&row_key),
@@ -125,8 +125,8 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Returns the header of the key's row, even if it has expired.
-    pub(crate) fn header(&self, place: ScanPosition, key: &[u8]) -> Option<Header> {
-        self.row(place, key).map(|(header, _)| header)
+    pub(crate) fn header(&self, position: ScanPosition, key: &[u8]) -> Option<Header> {
+        self.row(position, key).map(|(header, _)| header)
     }
 
     fn read_store(&self, key: &[u8]) -> Option<Row> {
@@ -140,18 +140,19 @@ impl<S: Store> Batch<'_, S> {
     }
 
     /// Decodes a row into the in-memory form that commands operate on, and caches the result.
-    fn unfolded(&self, place: ScanPosition, key: &[u8], row: Row) -> Option<Row> {
-        let incarnation = self.tables.slots.get(place.slot()).incarnation;
+    fn unfolded(&self, position: ScanPosition, key: &[u8], row: Row) -> Option<Row> {
+        let incarnation = self.tables.slots.get(position.slot()).incarnation;
         let rows = Merged { store: self.store, overlay: self.overlay };
-        let of = (place.slot(), incarnation);
-        let better = unfold(&rows, of, &row, |home| self.page_rows(of, home));
-        let Some(better) = self.check(better)? else { return Some(row) };
-        let row_key = layout::data(place, incarnation, key);
+        let slot_incarnation = (position.slot(), incarnation);
+        let decoded =
+            unfold(&rows, slot_incarnation, &row, |home| self.page_rows(slot_incarnation, home));
+        let Some(decoded) = self.check(decoded)? else { return Some(row) };
+        let row_key = layout::data(position, incarnation, key);
         if self.overlay.get(&row_key).is_none() {
-            self.store.unfolded(&row_key, &better);
-            self.last_read.borrow_mut().row = Some(better.clone());
+            self.store.unfolded(&row_key, &decoded);
+            self.last_read.borrow_mut().row = Some(decoded.clone());
         }
-        Some(better)
+        Some(decoded)
     }
 
     /// Returns a handle for loading pages lazily, or `None` if the collection has uncommitted page
@@ -198,13 +199,13 @@ impl<S: Store> Batch<'_, S> {
     /// deferred.
     fn write(
         &mut self,
-        place: ScanPosition,
+        position: ScanPosition,
         key: &[u8],
         expires: Option<LogTime>,
         old: Option<Header>,
         row: impl FnOnce(&mut Self, &[u8], u64) -> (Row, bool),
     ) {
-        let slot = place.slot();
+        let slot = position.slot();
         match old {
             // Overwriting an expired row counts as an expiry followed by a creation.
             Some(header) if !header.is_due(self.tables.log_time) => {}
@@ -217,113 +218,119 @@ impl<S: Store> Batch<'_, S> {
         }
         dirty_keys::note_change(self, slot, key);
         self.watched_keys.change(key);
-        self.use_key(place);
-        let size = self.lent_size.take().unwrap_or_else(|| self.size(place, key));
+        self.use_key(position);
+        let old_size = self.lent_size.take().unwrap_or_else(|| self.size(position, key));
         let version = self.tables.slots.set(slot, old.is_none());
         let incarnation = self.tables.slots.get(slot).incarnation;
         if old.is_none() {
             self.count_key((slot, incarnation), key, 1, 0);
         }
         // Keep the expiry index in step with the row.
-        let due = old.and_then(|header| header.expires);
-        if due != expires {
-            self.remove_due(due, slot, incarnation, key);
+        let expiry = old.and_then(|header| header.expires);
+        if expiry != expires {
+            self.remove_due(expiry, slot, incarnation, key);
             if let Some(expires) = expires {
                 self.put_due(expires, slot, incarnation, key);
                 *self.next_due = expires.0.min(*self.next_due);
             }
         }
-        let row_key = Bytes::copy_from_slice(&layout::data(place, incarnation, key));
-        let (row, waits) = row(self, &row_key, version);
+        let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
+        let (row, is_deferred) = row(self, &row_key, version);
         if self.tables.slots.sizes.is_some() {
-            self.count_size(&row_key, (slot, incarnation), size, sizes::of_key(key, &row));
+            self.count_size(&row_key, (slot, incarnation), old_size, sizes::of_key(key, &row));
         }
-        match waits {
+        match is_deferred {
             true => self.overlay.put_behind(row_key, row),
             false => self.overlay.put(row_key, row),
         }
     }
 
     /// Records an access to the key, for LRU and LFU eviction.
-    fn use_key(&self, place: ScanPosition) {
+    fn use_key(&self, position: ScanPosition) {
         if let Some(uses) = self.uses {
-            uses.note(place, self.now);
+            uses.note(position, self.now);
         }
     }
 
     /// Returns the key's size, or 0 if it is absent or sizes are not tracked.
-    fn size(&self, place: ScanPosition, key: &[u8]) -> u64 {
+    fn size(&self, position: ScanPosition, key: &[u8]) -> u64 {
         if self.tables.slots.sizes.is_none() {
             return 0;
         }
-        let row = self.row(place, key);
+        let row = self.row(position, key);
         row.and_then(|(_, row)| self.check(sizes::of_key(key, &row))).unwrap_or_default()
     }
 
-    /// Updates the size totals for a key whose size changes from `size` to `now`.
+    /// Updates the size totals for a key whose size changes from `old_size` to `new_size`.
     pub(crate) fn count_size(
         &mut self,
         row_key: &[u8],
-        of: (Slot, u64),
-        size: u64,
-        now: Result<u64, BadBytes>,
+        slot_incarnation: (Slot, u64),
+        old_size: u64,
+        new_size: Result<u64, BadBytes>,
     ) {
-        let now = self.check(now).unwrap_or_default();
-        let is_live = self.tables.slots.get(of.0).incarnation == of.1;
+        let new_size = self.check(new_size).unwrap_or_default();
+        let is_live = self.tables.slots.get(slot_incarnation.0).incarnation == slot_incarnation.1;
         if let Some(sizes) = &mut self.tables.slots.sizes {
-            sizes.remove(row_key, of, size, is_live);
-            sizes.add(row_key, of, now, is_live);
+            sizes.remove(row_key, slot_incarnation, old_size, is_live);
+            sizes.add(row_key, slot_incarnation, new_size, is_live);
         }
     }
 
     /// Deletes an existing key, given its expiry and the location of its pages.
-    pub(crate) fn remove_row(&mut self, key: &[u8], due: Option<LogTime>, home: Option<Home>) {
-        let place = ScanPosition::of(key);
-        let slot = place.slot();
+    pub(crate) fn remove_row(&mut self, key: &[u8], expiry: Option<LogTime>, home: Option<Home>) {
+        let position = ScanPosition::of(key);
+        let slot = position.slot();
         let incarnation = self.tables.slots.get(slot).incarnation;
-        let row_key = layout::data(place, incarnation, key);
-        let size = self.size(place, key);
+        let row_key = layout::data(position, incarnation, key);
+        let size = self.size(position, key);
         self.count_size(&row_key, (slot, incarnation), size, Ok(0));
         self.leave_pages((slot, &row_key), home, None);
         dirty_keys::note_change(self, slot, key);
         self.watched_keys.change(key);
         self.tables.slots.remove(slot);
-        self.remove_due(due, slot, incarnation, key);
+        self.remove_due(expiry, slot, incarnation, key);
         self.count_key((slot, incarnation), key, -1, 0);
         self.overlay.delete(Bytes::copy_from_slice(&row_key));
     }
 
-    fn remove_due(&mut self, due: Option<LogTime>, slot: Slot, incarnation: u64, key: &[u8]) {
-        if let Some(due) = due {
-            self.delete_due(due, slot, incarnation, key);
+    fn remove_due(&mut self, expiry: Option<LogTime>, slot: Slot, incarnation: u64, key: &[u8]) {
+        if let Some(expiry) = expiry {
+            self.delete_due(expiry, slot, incarnation, key);
         }
     }
 
     /// Inserts a new row into the expiry index, and counts the key as expiring.
-    pub(crate) fn put_due(&mut self, due: LogTime, slot: Slot, incarnation: u64, key: &[u8]) {
-        self.put_due_row(due, slot, incarnation, key);
+    pub(crate) fn put_due(&mut self, expiry: LogTime, slot: Slot, incarnation: u64, key: &[u8]) {
+        self.put_due_row(expiry, slot, incarnation, key);
         self.count_key((slot, incarnation), key, 0, 1);
     }
 
     /// Inserts a row into the expiry index for a key that is already counted as expiring.
-    pub(crate) fn put_due_row(&mut self, due: LogTime, slot: Slot, incarnation: u64, key: &[u8]) {
-        let row = layout::due(self.tables.generation, due.0, slot, incarnation, key);
+    pub(crate) fn put_due_row(
+        &mut self,
+        expiry: LogTime,
+        slot: Slot,
+        incarnation: u64,
+        key: &[u8],
+    ) {
+        let row = layout::due(self.tables.generation, expiry.0, slot, incarnation, key);
         let slots = &mut self.tables.slots;
         let is_live = slots.get(slot).incarnation == incarnation;
         if !PageKey::is_one(key) {
-            slots.due_sums.add(&row, (slot, incarnation), Expiring::one(due.0), is_live);
+            slots.due_sums.add(&row, (slot, incarnation), Expiring::one(expiry.0), is_live);
         }
         self.expiry_cursor.note_insert(&row);
         self.overlay.put(row, Bytes::new());
     }
 
     /// Deletes an existing row from the expiry index.
-    pub(crate) fn delete_due(&mut self, due: LogTime, slot: Slot, incarnation: u64, key: &[u8]) {
-        let row = layout::due(self.tables.generation, due.0, slot, incarnation, key);
+    pub(crate) fn delete_due(&mut self, expiry: LogTime, slot: Slot, incarnation: u64, key: &[u8]) {
+        let row = layout::due(self.tables.generation, expiry.0, slot, incarnation, key);
         let slots = &mut self.tables.slots;
         let is_live = slots.get(slot).incarnation == incarnation;
         if !PageKey::is_one(key) {
-            slots.due_sums.remove(&row, (slot, incarnation), Expiring::one(due.0), is_live);
+            slots.due_sums.remove(&row, (slot, incarnation), Expiring::one(expiry.0), is_live);
         }
         self.overlay.delete(row);
         self.count_key((slot, incarnation), key, 0, -1);
@@ -344,18 +351,19 @@ impl<S: Store> Access for Batch<'_, S> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        let place = ScanPosition::of(key);
-        let (header, row) = self.row(place, key).filter(|(header, _)| !header.is_due(self.now))?;
-        let record = record(header, &self.unfolded(place, key, row)?, self.now)?;
+        let position = ScanPosition::of(key);
+        let (header, row) =
+            self.row(position, key).filter(|(header, _)| !header.is_due(self.now))?;
+        let record = record(header, &self.unfolded(position, key, row)?, self.now)?;
         self.meter.read(key, &record.value).then_some(record)
     }
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
-        let found = self.look_at(key);
-        if found.is_some() {
+        let record = self.look_at(key);
+        if record.is_some() {
             self.use_key(ScanPosition::of(key));
         }
-        found
+        record
     }
 
     fn look_at(&self, key: &[u8]) -> Option<Record> {
@@ -367,9 +375,9 @@ impl<S: Store> Access for Batch<'_, S> {
     }
 
     fn version(&self, key: &[u8]) -> u64 {
-        let place = ScanPosition::of(key);
-        let header = self.header(place, key);
-        version(header, self.tables.slots.get(place.slot()).deleted, self.now)
+        let position = ScanPosition::of(key);
+        let header = self.header(position, key);
+        version(header, self.tables.slots.get(position.slot()).deleted, self.now)
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {
@@ -380,8 +388,8 @@ impl<S: Store> Access for Batch<'_, S> {
         self.check(self.walk().keys(from, limit)).unwrap_or_default()
     }
 
-    fn is_damaged(&self, found: BadBytes) {
-        self.fail(found.into());
+    fn is_damaged(&self, error: BadBytes) {
+        self.fail(error.into());
     }
 
     fn len(&self) -> u64 {
@@ -396,8 +404,8 @@ impl<S: Store> Access for Batch<'_, S> {
         first_unserved(self.ownership?, first, last)
     }
 
-    fn script(&self, sum: &[u8]) -> Option<Bytes> {
-        self.script_row(sum).and_then(|row| script_cache::text(Some(row)))
+    fn script(&self, sha1: &[u8]) -> Option<Bytes> {
+        self.script_row(sha1).and_then(|row| script_cache::text(Some(row)))
     }
 
     fn count_in(&self, slots: &[Slot]) -> u64 {
@@ -408,24 +416,25 @@ impl<S: Store> Access for Batch<'_, S> {
 impl<S: Store> AccessMut for Batch<'_, S> {
     fn put_value(&mut self, key: &[u8], value: Value, expires: Option<LogTime>) {
         self.meter.write(key, &value);
-        let place = ScanPosition::of(key);
-        let old = self.lent.take().or_else(|| self.header(place, key));
+        let position = ScanPosition::of(key);
+        let old = self.lent.take().or_else(|| self.header(position, key));
         let expires = expires.map(|at| at.max(LogTime(1)));
-        let known = old.and_then(|old| old.home);
-        self.write(place, key, expires, old, |batch, row_key, version| {
-            let of = (place.slot(), row_key);
-            let WithPages { value, home, waits } = batch.put_pages(of, value, known, version);
-            (Row::of(Header { kind: value.kind(), expires, version, home }, &value), waits)
+        let old_home = old.and_then(|old| old.home);
+        self.write(position, key, expires, old, |batch, row_key, version| {
+            let of = (position.slot(), row_key);
+            let WithPages { value, home, waits: is_deferred } =
+                batch.put_pages(of, value, old_home, version);
+            (Row::of(Header { kind: value.kind(), expires, version, home }, &value), is_deferred)
         });
     }
 
     fn borrow(&mut self, key: &[u8]) -> Option<Record> {
         let record = self.get(key)?;
         if let Value::Held(_) = record.value {
-            let place = ScanPosition::of(key);
-            let incarnation = self.tables.slots.get(place.slot()).incarnation;
-            self.lent_size = Some(self.size(place, key));
-            let row = self.overlay.lend(&layout::data(place, incarnation, key));
+            let position = ScanPosition::of(key);
+            let incarnation = self.tables.slots.get(position.slot()).incarnation;
+            self.lent_size = Some(self.size(position, key));
+            let row = self.overlay.lend(&layout::data(position, incarnation, key));
             self.lent = row.and_then(|row| self.check(row.header()));
         }
         Some(record)
@@ -434,16 +443,16 @@ impl<S: Store> AccessMut for Batch<'_, S> {
     fn give_back(&mut self, key: &[u8], value: Value) {
         self.lent_size = None;
         if let Some(header) = self.lent.take() {
-            let place = ScanPosition::of(key);
-            let incarnation = self.tables.slots.get(place.slot()).incarnation;
-            let row_key = Bytes::copy_from_slice(&layout::data(place, incarnation, key));
+            let position = ScanPosition::of(key);
+            let incarnation = self.tables.slots.get(position.slot()).incarnation;
+            let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
             self.overlay.put(row_key, Row::of(header, &value));
         }
     }
 
     fn set_expiry(&mut self, key: &[u8], expires: Option<LogTime>) {
-        let place = ScanPosition::of(key);
-        if let Some((header, row)) = self.row(place, key)
+        let position = ScanPosition::of(key);
+        if let Some((header, row)) = self.row(position, key)
             && !header.is_due(self.now)
         {
             // The expiry is in the row header, so the whole row is rewritten.
@@ -451,7 +460,7 @@ impl<S: Store> AccessMut for Batch<'_, S> {
                 self.meter.write(key, &row.value(header.kind));
             }
             let expires = expires.map(|at| at.max(LogTime(1)));
-            self.write(place, key, expires, Some(header), |_, _, version| {
+            self.write(position, key, expires, Some(header), |_, _, version| {
                 (row.with(Header { expires, version, ..header }), false)
             });
         }
@@ -475,8 +484,8 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         self.events.told.len()
     }
 
-    fn take_back(&mut self, told: usize) {
-        self.events.told.truncate(told);
+    fn take_back(&mut self, count: usize) {
+        self.events.told.truncate(count);
     }
 
     fn clear(&mut self) {
@@ -489,16 +498,16 @@ impl<S: Store> AccessMut for Batch<'_, S> {
         }
         let system_keys = self.system_keys();
         let slots = self.tables.slots.used();
-        let full: Vec<Slot> =
+        let non_empty: Vec<Slot> =
             slots.filter(|(_, state)| state.rows() > 0).map(|(slot, _)| slot).collect();
-        full.into_iter().for_each(|slot| self.flush_slot(slot));
+        non_empty.into_iter().for_each(|slot| self.flush_slot(slot));
         // Start a new generation of the expiry index. Staged rows survive the flush, so they must
         // be indexed again.
         self.tables.generation += 1;
         self.tables.slots.due_sums.reset();
         *self.next_due = u64::MAX;
-        let redone = dirty_keys::redo_due(self);
-        self.check(redone);
+        let result = dirty_keys::redo_due(self);
+        self.check(result);
         self.forget_counts();
         self.restore_system_keys(system_keys);
     }

@@ -17,16 +17,16 @@ pub struct ChangedKeys {
 }
 
 impl ChangedKeys {
-    pub(crate) fn add(&mut self, by: Option<ClientId>, key: &[u8]) {
+    pub(crate) fn add(&mut self, writer: Option<ClientId>, key: &[u8]) {
         if self.all {
             return;
         }
         let (_, key) = split_key(key);
-        let is_last = self.keys.last().is_some_and(|last| last.0 == by && last.1 == key);
+        let is_duplicate = self.keys.last().is_some_and(|last| last.0 == writer && last.1 == key);
         if self.keys.len() == KEYS_MAX {
             self.add_all();
-        } else if !is_last {
-            self.keys.push((by, Bytes::copy_from_slice(key)));
+        } else if !is_duplicate {
+            self.keys.push((writer, Bytes::copy_from_slice(key)));
         }
     }
 

@@ -51,8 +51,8 @@ impl Policy {
 
     /// Looks up a policy by name, ignoring case.
     pub fn named(name: &str) -> Option<Self> {
-        let found = POLICIES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name));
-        found.map(|(_, policy)| *policy)
+        let entry = POLICIES.iter().find(|(candidate, _)| candidate.eq_ignore_ascii_case(name));
+        entry.map(|(_, policy)| *policy)
     }
 
     /// Returns the policy's Redis name.
@@ -95,11 +95,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn policies_are_found_by_their_names_and_numbers() {
-        for (at, name) in Policy::NAMES.split(", ").enumerate() {
+    fn policy_names_and_numbers_round_trip() {
+        for (number, name) in Policy::NAMES.split(", ").enumerate() {
             let policy = Policy::named(&name.to_uppercase()).unwrap();
-            assert_eq!((policy.name(), policy.number()), (name, at as u8));
-            assert_eq!(Policy::numbered(at as u8), policy);
+            assert_eq!((policy.name(), policy.number()), (name, number as u8));
+            assert_eq!(Policy::numbered(number as u8), policy);
         }
         assert_eq!((Policy::named("lru"), Policy::numbered(99)), (None, Policy::Refuse));
     }

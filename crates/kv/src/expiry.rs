@@ -32,27 +32,27 @@ const PAGES_PER_KEY: usize = 4;
 const PAGES_MAX: usize = 256;
 
 impl<S: Store> Batch<'_, S> {
-    /// Deletes up to `most` keys that have expired by log time.
-    pub(crate) fn expire(&mut self, most: usize) -> Result<(), MachineError> {
-        let mut left = most;
-        let mut behind = None;
+    /// Deletes up to `limit` keys that have expired by log time.
+    pub(crate) fn expire(&mut self, limit: usize) -> Result<(), MachineError> {
+        let mut remaining = limit;
+        let mut resume_key = None;
         // The cursor must not pass a row that remains in the index. That is either a skipped row,
         // or a collection's tombstone, which is inserted at log time and is missing from the rows
         // already read.
         let (mut has_skipped, mut has_inserted) = (false, false);
-        while *self.next_due <= self.tables.log_time.0 && left > 0 {
+        while *self.next_due <= self.tables.log_time.0 && remaining > 0 {
             let now = self.tables.log_time.0;
             let (from, to) = layout::due_between(self.tables.generation, *self.next_due, now);
-            let from = behind.take().unwrap_or_else(|| self.expiry_cursor.resume(from));
+            let from = resume_key.take().unwrap_or_else(|| self.expiry_cursor.resume(from));
             let merged = Merged { store: self.store, overlay: self.overlay };
-            let wanted = left;
-            let rows = merged.range(&from, &to, wanted)?;
-            let is_last = rows.len() < wanted;
-            let mut leaves_pages = false;
+            let batch_size = remaining;
+            let rows = merged.range(&from, &to, batch_size)?;
+            let is_last = rows.len() < batch_size;
+            let mut wrote_tombstones = false;
             for (row, _) in rows {
                 let due = read_due_key(&row)?;
                 *self.next_due = due.due;
-                if left == 0 {
+                if remaining == 0 {
                     return Ok(());
                 }
                 let may_pass_row = has_skipped || has_inserted && due.due == now;
@@ -62,7 +62,7 @@ impl<S: Store> Batch<'_, S> {
                 if self.is_frozen(due.slot) || due.incarnation > live {
                     // The slot is frozen or still staged. The row is revisited after an ownership
                     // change.
-                    behind = Some(layout::behind(&row));
+                    resume_key = Some(layout::behind(&row));
                     has_skipped = true;
                     self.expiry_cursor.deleted = None;
                     continue;
@@ -70,29 +70,29 @@ impl<S: Store> Batch<'_, S> {
                 // Rows of dead incarnations don't count against the limit, because their number
                 // differs between replicas.
                 if live == due.incarnation && PageKey::is_one(&due.key) {
-                    let pages = PAGES_MAX.min(left * PAGES_PER_KEY);
+                    let pages = PAGES_MAX.min(remaining * PAGES_PER_KEY);
                     let collected = self.collect_pages(&due, pages)?;
                     if collected == pages {
                         // More pages may remain, so the tombstone stays in the index.
                         self.expiry_cursor.deleted = previous;
                         return Ok(());
                     }
-                    left -= collected / PAGES_PER_KEY;
+                    remaining -= collected / PAGES_PER_KEY;
                 } else if live == due.incarnation {
                     let home = self.home(due.slot, &due.key);
-                    leaves_pages |= home.is_some();
-                    has_inserted |= leaves_pages;
+                    wrote_tombstones |= home.is_some();
+                    has_inserted |= wrote_tombstones;
                     self.remove_row(&due.key, Some(LogTime(due.due)), home);
                     self.tell(EventClass::Expired, "expired", &due.key);
                     *self.expired += 1;
-                    left -= 1;
+                    remaining -= 1;
                 } else {
                     self.delete_due(LogTime(due.due), due.slot, due.incarnation, &due.key);
                 }
             }
             if is_last {
                 // Tombstones written in this pass are due immediately.
-                *self.next_due = if leaves_pages { now } else { self.first_due_after(now)? };
+                *self.next_due = if wrote_tombstones { now } else { self.first_due_after(now)? };
             }
         }
         Ok(())

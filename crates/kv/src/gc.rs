@@ -47,9 +47,9 @@ pub(crate) struct GarbageCollector {
 
 impl GarbageCollector {
     pub(crate) fn of(tables: &Tables) -> Self {
-        let littered = tables.slots.used().filter(|(_, state)| state.litter);
+        let with_garbage = tables.slots.used().filter(|(_, state)| state.litter);
         Self {
-            slots: littered.map(|(slot, _)| slot).collect(),
+            slots: with_garbage.map(|(slot, _)| slot).collect(),
             has_dues: tables.generation > 0,
             place: None,
             deleted: 0,
@@ -64,39 +64,39 @@ impl GarbageCollector {
 
     /// Rebuilds the work list after a flush or an ownership change.
     pub(crate) fn note_flush(&mut self, tables: &Tables) {
-        let place = self.place.take();
+        let cursor = self.place.take();
         let first = self.slots.first().copied();
         *self = Self { deleted: self.deleted, ..Self::of(tables) };
-        self.place = place.filter(|_| self.slots.first().copied() == first);
+        self.place = cursor.filter(|_| self.slots.first().copied() == first);
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.slots.is_empty() && !self.has_dues
     }
 
-    /// Deletes up to `most` dead rows. `rows` must include every write before the last flush, so
+    /// Deletes up to `limit` dead rows. `rows` must include every write before the last flush, so
     /// the current batch's overlay must be empty.
     pub(crate) fn collect(
         &mut self,
-        most: usize,
+        limit: usize,
         rows: &impl Rows,
         tables: &mut Tables,
         overlay: &mut Overlay,
     ) -> Result<(), MachineError> {
-        let (mut left, mut bytes) = (most, 0);
-        let mut pace = ReadPacer::START;
+        let (mut remaining, mut bytes) = (limit, 0);
+        let mut pacer = ReadPacer::START;
         for _ in 0..READS_MAX {
-            if left == 0 || bytes >= BYTES_MAX || self.is_empty() {
+            if remaining == 0 || bytes >= BYTES_MAX || self.is_empty() {
                 break;
             }
-            let wanted = left.min(pace.rows());
-            let found = match self.run(tables) {
-                Some(run) => self.collect_data(run, wanted, rows, tables, overlay)?,
-                None => self.collect_dues(wanted, rows, tables, overlay)?,
+            let batch_size = remaining.min(pacer.rows());
+            let chunk = match self.run(tables) {
+                Some(range) => self.collect_data(range, batch_size, rows, tables, overlay)?,
+                None => self.collect_dues(batch_size, rows, tables, overlay)?,
             };
-            pace.count(&found);
-            left -= found.len();
-            bytes += found.iter().map(|(_, row)| row.weight()).sum::<usize>();
+            pacer.count(&chunk);
+            remaining -= chunk.len();
+            bytes += chunk.iter().map(|(_, row)| row.weight()).sum::<usize>();
         }
         Ok(())
     }
@@ -119,26 +119,26 @@ impl GarbageCollector {
         Some((first, last))
     }
 
-    /// Reads up to `wanted` rows from a range of slots, deletes the dead ones, and returns all rows
+    /// Reads up to `limit` rows from a range of slots, deletes the dead ones, and returns all rows
     /// read.
     fn collect_data(
         &mut self,
         (first, last): (Slot, Slot),
-        wanted: usize,
+        limit: usize,
         rows: &impl Rows,
         tables: &mut Tables,
         overlay: &mut Overlay,
     ) -> Result<Vec<(Bytes, Row)>, MachineError> {
-        let takes_all = injected(InjectedBug::DeleterWithoutIncarnation);
+        let ignores_incarnation = injected(InjectedBug::DeleterWithoutIncarnation);
         let (start, _) = layout::data_of(first, tables.slots.swept_upto(first));
-        let end = match takes_all {
+        let end = match ignores_incarnation {
             true => layout::data_slot_end(last),
             false => layout::data_before(last, tables.slots.get(last).incarnation).1,
         };
-        let found = rows.range(self.place.as_ref().unwrap_or(&start), &end, wanted)?;
-        for (key, _) in &found {
+        let chunk = rows.range(self.place.as_ref().unwrap_or(&start), &end, limit)?;
+        for (key, _) in &chunk {
             let (slot, incarnation, _) = layout::read_data_key(key)?;
-            if takes_all || incarnation < tables.slots.get(slot).incarnation {
+            if ignores_incarnation || incarnation < tables.slots.get(slot).incarnation {
                 overlay.delete(key.clone());
                 tables.slots.sweep(slot, incarnation);
                 self.deleted += 1;
@@ -149,9 +149,11 @@ impl GarbageCollector {
             }
         }
         // Slots before the resume position are clean. After a short read, the whole range is.
-        let place = self.place.as_deref().filter(|_| found.len() == wanted);
-        let reached = place.and_then(layout::data_slot);
-        let is_clean = |slot: &Slot| *slot <= last && reached.is_none_or(|reached| *slot < reached);
+        let cursor = self.place.as_deref().filter(|_| chunk.len() == limit);
+        let cursor_slot = cursor.and_then(layout::data_slot);
+        let is_clean = |slot: &Slot| {
+            *slot <= last && cursor_slot.is_none_or(|cursor_slot| *slot < cursor_slot)
+        };
         while let Some(slot) = self.slots.first().copied().filter(is_clean) {
             self.slots.remove(&slot);
             tables.slots.clean(slot);
@@ -159,23 +161,23 @@ impl GarbageCollector {
         if self.slots.first().is_none_or(|slot| *slot > last) {
             self.place = None;
         }
-        Ok(found)
+        Ok(chunk)
     }
 
-    /// Deletes and returns up to `wanted` rows of old generations of the expiry index.
+    /// Deletes and returns up to `limit` rows of old generations of the expiry index.
     fn collect_dues(
         &mut self,
-        wanted: usize,
+        limit: usize,
         rows: &impl Rows,
         tables: &Tables,
         overlay: &mut Overlay,
     ) -> Result<Vec<(Bytes, Row)>, MachineError> {
         let (start, end) = layout::due_before_generation(tables.generation);
-        let found = rows.range(self.place.as_ref().unwrap_or(&start), &end, wanted)?;
-        self.deleted += found.len() as u64;
-        found.iter().for_each(|(key, _)| overlay.delete(key.clone()));
-        self.has_dues = found.len() == wanted;
-        self.place = found.last().filter(|_| self.has_dues).map(|(last, _)| layout::behind(last));
-        Ok(found)
+        let chunk = rows.range(self.place.as_ref().unwrap_or(&start), &end, limit)?;
+        self.deleted += chunk.len() as u64;
+        chunk.iter().for_each(|(key, _)| overlay.delete(key.clone()));
+        self.has_dues = chunk.len() == limit;
+        self.place = chunk.last().filter(|_| self.has_dues).map(|(last, _)| layout::behind(last));
+        Ok(chunk)
     }
 }

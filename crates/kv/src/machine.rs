@@ -103,7 +103,7 @@ impl<S: Store> Machine<S> {
     /// [`MachineError::State`] if the store holds an unknown format or an incomplete snapshot
     /// import, or [`MachineError::Store`].
     pub fn open(store: S) -> Result<Self, MachineError> {
-        let level = stored_level(&store)?;
+        let cluster_version = stored_level(&store)?;
         let rows = Stored(&store);
         let (delta_log, mut tables) = DeltaLog::open(&rows)?;
         let garbage = GarbageCollector::of(&tables);
@@ -116,7 +116,7 @@ impl<S: Store> Machine<S> {
         }
         Ok(Self {
             store,
-            level: level.unwrap_or_default(),
+            level: cluster_version.unwrap_or_default(),
             tables,
             delta_log,
             garbage,
@@ -145,23 +145,23 @@ impl<S: Store> Machine<S> {
             effort: 0,
             read_budget: Budget::STANDARD,
             progress,
-            is_new: level.is_none(),
+            is_new: cluster_version.is_none(),
             has_failed: false,
         })
     }
 
-    /// Installs a slot ownership component. `read` builds it from its stored state, which is `None`
-    /// if there is none yet.
+    /// Installs a slot ownership component. `restore` builds it from its stored state, which is
+    /// `None` if there is none yet.
     ///
     /// Without the component, the machine serves every slot and stops on an ownership entry.
     ///
     /// # Errors
-    /// [`MachineError::Store`], or an error from `read` as [`MachineError::State`].
+    /// [`MachineError::Store`], or an error from `restore` as [`MachineError::State`].
     pub fn with_steward(
         mut self,
-        read: impl FnOnce(Option<Bytes>) -> Result<Box<dyn SlotOwnership>, BadBytes>,
+        restore: impl FnOnce(Option<Bytes>) -> Result<Box<dyn SlotOwnership>, BadBytes>,
     ) -> Result<Self, MachineError> {
-        self.ownership = Some(read(self.store.get(&layout::STEWARD)?.map(Row::into_bytes))?);
+        self.ownership = Some(restore(self.store.get(&layout::STEWARD)?.map(Row::into_bytes))?);
         Ok(self)
     }
 
@@ -237,10 +237,10 @@ impl<S: Store> Machine<S> {
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         self.effective_scripts.clear();
-        let (known, mut done) = (outcomes.len(), 0);
-        while done < entries.len() {
-            let applied = self.apply_batch(&entries[done..], outcomes);
-            done += applied.inspect_err(|_| outcomes.truncate(known))?;
+        let (outcome_count, mut applied_count) = (outcomes.len(), 0);
+        while applied_count < entries.len() {
+            let applied = self.apply_batch(&entries[applied_count..], outcomes);
+            applied_count += applied.inspect_err(|_| outcomes.truncate(outcome_count))?;
         }
         Ok(())
     }
@@ -267,23 +267,23 @@ impl<S: Store> Machine<S> {
         if entries.is_empty() {
             return Ok(0);
         }
-        let known = outcomes.len();
-        let most = gc::PER_COMMIT + gc::PER_ENTRY * entries.len();
+        let outcome_count = outcomes.len();
+        let gc_limit = gc::PER_COMMIT + gc::PER_ENTRY * entries.len();
         self.guard(|machine| {
             let time = machine.tables.log_time;
-            if let Some(uses) = &mut machine.limited.uses {
-                uses.make_room(machine.tables.slots.keys());
+            if let Some(key_usage) = &mut machine.limited.uses {
+                key_usage.make_room(machine.tables.slots.keys());
             }
             // Background work comes first, because it requires an empty overlay.
             if !machine.defers_gc {
-                machine.collect_garbage(most)?;
+                machine.collect_garbage(gc_limit)?;
                 machine.count_due_rows(counts::PER_COMMIT)?;
                 machine.count_sizes(counts::PER_COMMIT)?;
             }
             let count = machine.run(entries, outcomes)?;
             machine.commit(time, entries[count - 1].0).map(|()| count)
         })
-        .inspect_err(|_| outcomes.truncate(known))
+        .inspect_err(|_| outcomes.truncate(outcome_count))
     }
 
     /// Raises the read budget to allow replies of `bytes` on the wire. Does not affect writes.
@@ -293,8 +293,8 @@ impl<S: Store> Machine<S> {
 
     /// Sets whether [`Machine::apply`] leaves garbage collection to [`Machine::tidy`], for drivers
     /// that schedule it in the background.
-    pub fn leave_litter(&mut self, leaves: bool) {
-        self.defers_gc = leaves;
+    pub fn leave_litter(&mut self, defers: bool) {
+        self.defers_gc = defers;
     }
 
     /// Runs one step of garbage collection, and returns whether dead rows remain. Each apply
@@ -342,8 +342,8 @@ impl<S: Store> Machine<S> {
             return Ok(closed);
         }
         if let Read::Ready { attempts, watches: true } = read {
-            let first = attempts.iter().filter_map(|attempt| attempt.keys().first().copied());
-            first.for_each(|key| self.watched_keys.watch(key));
+            let first_keys = attempts.iter().filter_map(|attempt| attempt.keys().first().copied());
+            first_keys.for_each(|key| self.watched_keys.watch(key));
         }
         let usage = Usage::new(self.read_budget, Scope::Query);
         let view = QueryView { meter: usage.meter(), ..self.view(clock) };
@@ -421,9 +421,9 @@ impl<S: Store> Machine<S> {
     }
 
     /// Enables or disables tracking of all modified keys, for client-side caching.
-    pub fn note_touched(&mut self, notes: bool) {
-        if notes != self.watched_keys.touched.is_some() {
-            self.watched_keys.touched = notes.then(ChangedKeys::default);
+    pub fn note_touched(&mut self, enabled: bool) {
+        if enabled != self.watched_keys.touched.is_some() {
+            self.watched_keys.touched = enabled.then(ChangedKeys::default);
         }
     }
 
@@ -462,9 +462,9 @@ impl<S: Store> Machine<S> {
     }
 
     fn prefetch_row(&self, key: &[u8]) {
-        let place = ScanPosition::of(key);
-        let incarnation = self.tables.slots.get(place.slot()).incarnation;
-        self.store.prefetch(&layout::data(place, incarnation, key));
+        let position = ScanPosition::of(key);
+        let incarnation = self.tables.slots.get(position.slot()).incarnation;
+        self.store.prefetch(&layout::data(position, incarnation, key));
     }
 
     /// Returns the log id of the last applied entry.
@@ -569,9 +569,9 @@ impl<S: Store> Machine<S> {
         payload: &Bytes,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
-        let Proposal { stamp, body } =
+        let Proposal { stamp: timestamp, body } =
             Proposal::decode(payload).map_err(|source| MachineError::Entry { index, source })?;
-        self.tables.log_time = self.tables.log_time.max(stamp);
+        self.tables.log_time = self.tables.log_time.max(timestamp);
         self.applying = index;
         // An entry that resumes from a checkpoint has already expired its share of keys.
         if matches!(body, Body::Write(_) | Body::Rehearsed(_))
@@ -585,8 +585,8 @@ impl<S: Store> Machine<S> {
             Body::Check(check) => self.check(index, check),
             Body::Evict(victims) => self.evict(&victims),
             Body::Rehearsed(effects) => self.apply_effects(index, *effects, outcomes),
-            Body::Level(level) => {
-                self.level = self.level.max(level);
+            Body::Level(cluster_version) => {
+                self.level = self.level.max(cluster_version);
                 self.put_level();
                 Ok(())
             }
@@ -610,41 +610,43 @@ impl<S: Store> Machine<S> {
     }
 
     fn call_ownership(&mut self, index: Index, call: &Bytes) -> Result<Reply, MachineError> {
-        let first = || self.factory.as_ref().and_then(|factory| factory.begin(call));
-        let Some(ownership) = self.ownership.take().or_else(first) else { return Ok(no_steward()) };
-        let answer = self.update_ownership(index, ownership, |ownership, time, rows| {
+        let create = || self.factory.as_ref().and_then(|factory| factory.begin(call));
+        let Some(ownership) = self.ownership.take().or_else(create) else {
+            return Ok(no_steward());
+        };
+        let reply = self.update_ownership(index, ownership, |ownership, time, rows| {
             ownership.call(index, time, call, rows)
         });
-        answer.map(Reply::Bulk)
+        reply.map(Reply::Bulk)
     }
 
-    /// Runs `act` on the ownership component, and persists its new state together with its row
+    /// Runs `update` on the ownership component, and persists its new state together with its row
     /// changes.
     fn update_ownership<T>(
         &mut self,
         index: Index,
         mut ownership: Box<dyn SlotOwnership>,
-        act: impl FnOnce(&mut dyn SlotOwnership, LogTime, &mut dyn SlotRows) -> Result<T, BadBytes>,
+        update: impl FnOnce(&mut dyn SlotOwnership, LogTime, &mut dyn SlotRows) -> Result<T, BadBytes>,
     ) -> Result<T, MachineError> {
         self.overlay.write_all_pages()?;
         let time = self.tables.log_time;
-        let stood_still = ownership.frozen().is_some();
+        let was_frozen = ownership.frozen().is_some();
         let mut batch = self.batch();
-        let done = act(&mut *ownership, time, &mut batch);
-        let (error, has_other_slots) = (batch.failed.take(), batch.has_other_slots);
+        let result = update(&mut *ownership, time, &mut batch);
+        let (error, slots_changed) = (batch.failed.take(), batch.has_other_slots);
         self.overlay.put(Bytes::from_static(&layout::STEWARD), ownership.to_bytes());
         self.ownership = Some(ownership);
         self.stewarded = index;
-        let done = done.map_err(|source| MachineError::Entry { index, source })?;
+        let result = result.map_err(|source| MachineError::Entry { index, source })?;
         error.map_or(Ok(()), Err)?;
-        if has_other_slots {
+        if slots_changed {
             self.garbage.note_flush(&self.tables);
         }
-        if has_other_slots || stood_still {
+        if slots_changed || was_frozen {
             // Activated or unfrozen slots may contain expired keys, so rescan the expiry index.
             self.next_due = 0;
         }
-        Ok(done)
+        Ok(result)
     }
 
     fn batch(&mut self) -> Batch<'_, S> {
@@ -678,12 +680,12 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    fn collect_garbage(&mut self, most: usize) -> Result<(), MachineError> {
+    fn collect_garbage(&mut self, limit: usize) -> Result<(), MachineError> {
         if self.garbage.is_empty() {
             return Ok(());
         }
         let rows = Stored(&self.store);
-        self.garbage.collect(most, &rows, &mut self.tables, &mut self.overlay)
+        self.garbage.collect(limit, &rows, &mut self.tables, &mut self.overlay)
     }
 
     fn put_level(&mut self) {
@@ -715,7 +717,7 @@ fn stored_level<S: Store>(store: &S) -> Result<Option<ClusterVersion>, MachineEr
         Some(&[_]) if injected(InjectedBug::LevelForgottenAtStart) => {
             Ok(Some(ClusterVersion::FIRST))
         }
-        Some(&[level]) => Ok(Some(read_level("state", level)?)),
+        Some(&[cluster_version]) => Ok(Some(read_level("state", cluster_version)?)),
         Some(_) => Err(BadBytes::new("malformed cluster version row").into()),
         None if store.range(&[], &[0xff], 1)?.is_empty() => Ok(None),
         None => Err(BadBytes::new("no cluster version: incomplete snapshot import").into()),

@@ -43,11 +43,11 @@ pub(crate) struct QueryView<'a, S> {
 }
 
 impl<S: Store> QueryView<'_, S> {
-    fn row(&self, place: ScanPosition, key: &[u8]) -> Option<(Header, Row)> {
+    fn row(&self, position: ScanPosition, key: &[u8]) -> Option<(Header, Row)> {
         if PageKey::is_one(key) {
             return None;
         }
-        let row = self.check(self.store.get(&self.row_key(place, key))).flatten()?;
+        let row = self.check(self.store.get(&self.row_key(position, key))).flatten()?;
         let header = self.check(row.header())?;
         if header.expires.is_some_and(|expires| self.is_between(expires.0)) {
             self.met_due.set(true);
@@ -55,23 +55,23 @@ impl<S: Store> QueryView<'_, S> {
         Some((header, row))
     }
 
-    fn row_key(&self, place: ScanPosition, key: &[u8]) -> layout::DataKey {
-        layout::data(place, self.tables.slots.get(place.slot()).incarnation, key)
+    fn row_key(&self, position: ScanPosition, key: &[u8]) -> layout::DataKey {
+        layout::data(position, self.tables.slots.get(position.slot()).incarnation, key)
     }
 
-    /// Returns whether the clock has reached the expiry `due`, but log time has not.
-    fn is_between(&self, due: u64) -> bool {
-        self.tables.log_time.0 < due
-            && due <= self.clock.0
+    /// Returns whether the clock has reached the expiry `expiry`, but log time has not.
+    fn is_between(&self, expiry: u64) -> bool {
+        self.tables.log_time.0 < expiry
+            && expiry <= self.clock.0
             && !injected(InjectedBug::ExpiryByLocalClock)
     }
 
     fn check<T>(&self, result: Result<T, impl Into<MachineError>>) -> Option<T> {
-        let note = |error| {
+        let keep_first = |error| {
             let first = self.failed.take().unwrap_or(error);
             self.failed.set(Some(first));
         };
-        result.map_err(|error| note(error.into())).ok()
+        result.map_err(|error| keep_first(error.into())).ok()
     }
 
     /// Returns a keyspace scanner, or `None` if any key has expired only by the clock. The reply is
@@ -116,8 +116,8 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn get(&self, key: &[u8]) -> Option<Record> {
-        let place = ScanPosition::of(key);
-        let (header, mut row) = self.row(place, key)?;
+        let position = ScanPosition::of(key);
+        let (header, mut row) = self.row(position, key)?;
         let now = match injected(InjectedBug::ExpiryByLocalClock) {
             true => self.clock,
             false => self.tables.log_time,
@@ -125,22 +125,25 @@ impl<S: Store> Access for QueryView<'_, S> {
         if header.is_due(now) {
             return None;
         }
-        let of = (place.slot(), self.tables.slots.get(place.slot()).incarnation);
-        if let Some(better) =
-            self.check(unfold(&Stored(self.store), of, &row, |_| self.store.page_rows()))?
+        let slot_incarnation =
+            (position.slot(), self.tables.slots.get(position.slot()).incarnation);
+        if let Some(decoded) =
+            self.check(unfold(&Stored(self.store), slot_incarnation, &row, |_| {
+                self.store.page_rows()
+            }))?
         {
-            self.store.unfolded(&self.row_key(place, key), &better);
-            row = better;
+            self.store.unfolded(&self.row_key(position, key), &decoded);
+            row = decoded;
         }
         record(header, &row, now).filter(|record| self.meter.read(key, &record.value))
     }
 
     fn look_up(&self, key: &[u8]) -> Option<Record> {
-        let found = self.look_at(key);
-        if let Some(uses) = self.uses.filter(|_| found.is_some()) {
+        let record = self.look_at(key);
+        if let Some(uses) = self.uses.filter(|_| record.is_some()) {
             uses.note(ScanPosition::of(key), self.now());
         }
-        found
+        record
     }
 
     fn look_at(&self, key: &[u8]) -> Option<Record> {
@@ -152,9 +155,9 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn version(&self, key: &[u8]) -> u64 {
-        let place = ScanPosition::of(key);
-        let header = self.row(place, key).map(|(header, _)| header);
-        version(header, self.tables.slots.get(place.slot()).deleted, self.tables.log_time)
+        let position = ScanPosition::of(key);
+        let header = self.row(position, key).map(|(header, _)| header);
+        version(header, self.tables.slots.get(position.slot()).deleted, self.tables.log_time)
     }
 
     fn choose(&self, database: Option<u8>) -> Option<u8> {
@@ -162,30 +165,30 @@ impl<S: Store> Access for QueryView<'_, S> {
     }
 
     fn scan(&self, from: ScanPosition, limit: usize) -> Vec<Bytes> {
-        self.walk().and_then(|walk| self.check(walk.keys(from, limit))).unwrap_or_default()
+        self.walk().and_then(|scanner| self.check(scanner.keys(from, limit))).unwrap_or_default()
     }
 
-    fn is_damaged(&self, found: BadBytes) {
-        self.check::<()>(Err(found));
+    fn is_damaged(&self, error: BadBytes) {
+        self.check::<()>(Err(error));
     }
 
     fn len(&self) -> u64 {
-        self.walk().and_then(|walk| self.check(walk.len())).unwrap_or_default()
+        self.walk().and_then(|scanner| self.check(scanner.len())).unwrap_or_default()
     }
 
     fn random_key(&self, choice: u64) -> Option<Bytes> {
-        self.walk().and_then(|walk| self.check(walk.random_key(choice))).flatten()
+        self.walk().and_then(|scanner| self.check(scanner.random_key(choice))).flatten()
     }
 
     fn first_unserved(&self, first: Slot, last: Slot) -> Option<Slot> {
         first_unserved(self.ownership?, first, last)
     }
 
-    fn script(&self, sum: &[u8]) -> Option<Bytes> {
-        script_rows::text(self.check(self.store.get(&layout::script(sum))).flatten())
+    fn script(&self, sha1: &[u8]) -> Option<Bytes> {
+        script_rows::text(self.check(self.store.get(&layout::script(sha1))).flatten())
     }
 
     fn count_in(&self, slots: &[Slot]) -> u64 {
-        self.walk().and_then(|walk| self.check(walk.count_in(slots))).unwrap_or_default()
+        self.walk().and_then(|scanner| self.check(scanner.count_in(slots))).unwrap_or_default()
     }
 }

@@ -51,15 +51,15 @@ pub(crate) enum RecordedReply {
     Row(u64),
 }
 
-const KEPT_OK: u8 = 0;
-const KEPT_NIL: u8 = 1;
-const KEPT_INTEGER: u8 = 2;
-const KEPT_ENCODED: u8 = 3;
-const KEPT_ROW: u8 = 4;
+const TAG_OK: u8 = 0;
+const TAG_NIL: u8 = 1;
+const TAG_INTEGER: u8 = 2;
+const TAG_ENCODED: u8 = 3;
+const TAG_ROW: u8 = 4;
 
 impl RecordedReply {
-    /// Converts a reply to its recorded form. If the result is [`RecordedReply::Row`], `scratch` holds the
-    /// encoded reply.
+    /// Converts a reply to its recorded form. If the result is [`RecordedReply::Row`], `scratch`
+    /// holds the encoded reply.
     pub(crate) fn of(reply: &Reply, scratch: &mut Vec<u8>) -> Self {
         match reply {
             Reply::Ok => Self::Ok,
@@ -83,19 +83,19 @@ impl RecordedReply {
 
     fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Self::Ok => out.push(KEPT_OK),
-            Self::Nil => out.push(KEPT_NIL),
+            Self::Ok => out.push(TAG_OK),
+            Self::Nil => out.push(TAG_NIL),
             Self::Integer(number) => {
-                out.push(KEPT_INTEGER);
+                out.push(TAG_INTEGER);
                 // Zigzag encoding keeps small numbers of either sign short.
                 put_varint(out, ((number << 1) ^ (number >> 63)) as u64);
             }
             Self::Encoded(bytes) => {
-                out.push(KEPT_ENCODED);
+                out.push(TAG_ENCODED);
                 put_blob(out, bytes);
             }
             Self::Row(hash) => {
-                out.push(KEPT_ROW);
+                out.push(TAG_ROW);
                 out.extend_from_slice(&hash.to_be_bytes());
             }
         }
@@ -103,14 +103,14 @@ impl RecordedReply {
 
     fn decode(cursor: &mut Cursor<'_>) -> Result<Self, BadBytes> {
         Ok(match cursor.u8()? {
-            KEPT_OK => Self::Ok,
-            KEPT_NIL => Self::Nil,
-            KEPT_INTEGER => {
+            TAG_OK => Self::Ok,
+            TAG_NIL => Self::Nil,
+            TAG_INTEGER => {
                 let zigzag = cursor.varint()?;
                 Self::Integer((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
             }
-            KEPT_ENCODED => Self::Encoded(cursor.blob()?.into()),
-            KEPT_ROW => Self::Row(cursor.u64()?),
+            TAG_ENCODED => Self::Encoded(cursor.blob()?.into()),
+            TAG_ROW => Self::Row(cursor.u64()?),
             _ => return Err(BadBytes::new("completion record: unknown reply tag")),
         })
     }
@@ -192,7 +192,7 @@ impl Client {
         &mut self,
         low: Seq,
         now: LogTime,
-        mut freed: impl FnMut(&Record),
+        mut on_free: impl FnMut(&Record),
     ) -> bool {
         if low <= self.low(now) || low <= Seq(1) {
             return false;
@@ -203,13 +203,13 @@ impl Client {
             Records::None => {}
             Records::One(record) => {
                 if record.seq < low {
-                    freed(record);
+                    on_free(record);
                     self.records = Records::None;
                 }
             }
             Records::Many(records) => {
                 while let Some(record) = records.front().filter(|record| record.seq < low) {
-                    freed(record);
+                    on_free(record);
                     records.pop_front();
                 }
             }
@@ -223,8 +223,8 @@ impl Client {
             Records::None => None,
             Records::One(record) => Some(record).filter(|record| record.place() == (seq, slot)),
             Records::Many(records) => {
-                let place = records.binary_search_by_key(&(seq, slot), Record::place);
-                place.ok().and_then(|place| records.get(place))
+                let index = records.binary_search_by_key(&(seq, slot), Record::place);
+                index.ok().and_then(|index| records.get(index))
             }
         };
         let mut until = now;
@@ -258,8 +258,8 @@ impl Client {
             Records::Many(records) => match records.back() {
                 Some(last) if last.place() >= record.place() => {
                     match records.binary_search_by_key(&record.place(), Record::place) {
-                        Ok(place) => return Some(core::mem::replace(&mut records[place], record)),
-                        Err(place) => records.insert(place, record),
+                        Ok(index) => return Some(core::mem::replace(&mut records[index], record)),
+                        Err(index) => records.insert(index, record),
                     }
                 }
                 _ => records.push_back(record),
@@ -281,11 +281,11 @@ impl Client {
     }
 
     /// Frees the records that are dead at `now`. Returns whether the session is empty.
-    fn sweep(&mut self, now: LogTime, mut freed: impl FnMut(&Record)) -> bool {
+    fn sweep(&mut self, now: LogTime, mut on_free: impl FnMut(&Record)) -> bool {
         let mut keep = |record: &Record| {
             let alive = now <= record.deadline;
             if !alive {
-                freed(record);
+                on_free(record);
             }
             alive
         };
@@ -354,12 +354,12 @@ impl Page {
 
     /// Returns a client's session, creating an empty one if needed.
     pub(crate) fn of(&mut self, id: ClientId) -> &mut Client {
-        let place = self.0.binary_search_by_key(&id, |(known, _)| *known);
-        let place = place.unwrap_or_else(|place| {
-            self.0.insert(place, (id, Client::default()));
-            place
+        let index = self.0.binary_search_by_key(&id, |(other, _)| *other);
+        let index = index.unwrap_or_else(|index| {
+            self.0.insert(index, (id, Client::default()));
+            index
         });
-        &mut self.0[place].1
+        &mut self.0[index].1
     }
 }
 
@@ -393,10 +393,10 @@ impl Clients {
         &mut self,
         page: u8,
         now: LogTime,
-        mut freed: impl FnMut(ClientId, &Record),
+        mut on_free: impl FnMut(ClientId, &Record),
     ) {
         let page = self.page(page);
-        page.0.retain_mut(|(id, client)| !client.sweep(now, |record| freed(*id, record)));
+        page.0.retain_mut(|(id, client)| !client.sweep(now, |record| on_free(*id, record)));
     }
 
     /// Returns all clients, sorted by id.

@@ -27,11 +27,11 @@ const MAGIC: &[u8; 8] = b"KONTIKIs";
 
 // Item tags. An item is a tag, a length and a body.
 const HEADER: u8 = b'H';
-const STEWARD: u8 = b'M';
+const OWNERSHIP: u8 = b'M';
 const SLOT: u8 = b'S';
 const CLIENT: u8 = b'C';
 const ROW: u8 = b'R';
-const MOVING: u8 = b'T';
+const AUXILIARY: u8 = b'T';
 const STAGED: u8 = b'U';
 const END: u8 = b'E';
 

@@ -86,9 +86,9 @@ impl TxnTable {
         self.held.is_empty() && self.decided.is_empty()
     }
 
-    /// Returns whether `key` is locked by a transaction other than `but`.
-    pub(crate) fn holds(&self, key: &[u8], but: Option<TxnId>) -> bool {
-        self.by_key.get(key).is_some_and(|id| Some(*id) != but)
+    /// Returns whether `key` is locked by a transaction other than `except`.
+    pub(crate) fn holds(&self, key: &[u8], except: Option<TxnId>) -> bool {
+        self.by_key.get(key).is_some_and(|id| Some(*id) != except)
     }
 
     /// Returns whether `slot` has locked keys.
@@ -96,42 +96,46 @@ impl TxnTable {
         self.by_key.keys().any(|key| Slot::of(key) == slot)
     }
 
-    /// Returns a slot matching `is_meant` that has a lock or a commit record, and thus cannot
+    /// Returns a slot matching `predicate` that has a lock or a commit record, and thus cannot
     /// migrate. Under a group-wide lock, returns that lock's slot even if it does not match.
-    pub(crate) fn pinned(&self, is_meant: impl Fn(Slot) -> bool) -> Option<Slot> {
+    pub(crate) fn pinned(&self, predicate: impl Fn(Slot) -> bool) -> Option<Slot> {
         if let Some(slot) = self.group_lock_slot(None) {
             return Some(slot);
         }
-        let homes = self.decided.values().map(|decided| decided.home);
-        self.by_key.keys().map(|key| Slot::of(key)).chain(homes).find(|slot| is_meant(*slot))
+        let coordinators = self.decided.values().map(|decided| decided.home);
+        self.by_key
+            .keys()
+            .map(|key| Slot::of(key))
+            .chain(coordinators)
+            .find(|slot| predicate(*slot))
     }
 
     /// Returns a slot with a locked key or an undelivered commit record. Ignores snapshot barriers.
     pub(crate) fn unresolved_slot(&self) -> Option<Slot> {
         let mut held = self.by_key.keys().filter(|key| !key.starts_with(BARRIER_PREFIX));
-        let of_held = held.next().map(|key| Slot::of(key));
-        of_held.or_else(|| self.decided.values().next().map(|decided| decided.home))
+        let locked_slot = held.next().map(|key| Slot::of(key));
+        locked_slot.or_else(|| self.decided.values().next().map(|decided| decided.home))
     }
 
-    /// Returns the slot of a snapshot barrier held by a transaction other than `but`.
-    pub(crate) fn barrier_slot(&self, but: TxnId) -> Option<Slot> {
-        self.held_with(BARRIER_PREFIX, Some(but))
+    /// Returns the slot of a snapshot barrier held by a transaction other than `except`.
+    pub(crate) fn barrier_slot(&self, except: TxnId) -> Option<Slot> {
+        self.held_with(BARRIER_PREFIX, Some(except))
     }
 
-    /// Returns the slot of a group-wide lock held by a transaction other than `but`.
-    pub(crate) fn group_lock_slot(&self, but: Option<TxnId>) -> Option<Slot> {
-        self.held_with(STILL, but)
+    /// Returns the slot of a group-wide lock held by a transaction other than `except`.
+    pub(crate) fn group_lock_slot(&self, except: Option<TxnId>) -> Option<Slot> {
+        self.held_with(STILL, except)
     }
 
-    fn held_with(&self, prefix: &[u8], but: Option<TxnId>) -> Option<Slot> {
+    fn held_with(&self, prefix: &[u8], except: Option<TxnId>) -> Option<Slot> {
         let from = (Bound::Included(prefix), Bound::Unbounded);
         let (key, id) = self.by_key.range::<[u8], _>(from).next()?;
-        (key.starts_with(prefix) && Some(*id) != but).then(|| Slot::of(key))
+        (key.starts_with(prefix) && Some(*id) != except).then(|| Slot::of(key))
     }
 
-    /// Returns the slot of any key locked by a transaction other than `but`.
-    pub(crate) fn held_but(&self, but: TxnId) -> Option<Slot> {
-        let mut held = self.by_key.iter().filter(|(_, id)| **id != but);
+    /// Returns the slot of any key locked by a transaction other than `except`.
+    pub(crate) fn held_but(&self, except: TxnId) -> Option<Slot> {
+        let mut held = self.by_key.iter().filter(|(_, id)| **id != except);
         held.next().map(|(key, _)| Slot::of(key))
     }
 
@@ -143,9 +147,9 @@ impl TxnTable {
         self.changes += 1;
         self.by_key.extend(held.keys.iter().map(|key| (key.clone(), id)));
         let mut held = held;
-        if let Some(before) = self.held.remove(&id) {
+        if let Some(existing) = self.held.remove(&id) {
             // A migration has brought the slots of two participants into this group.
-            held.keys.extend(before.keys);
+            held.keys.extend(existing.keys);
         }
         overlay.put(layout::held(id.client, id.seq), written_bytes(&held));
         self.held.insert(id, held);
@@ -165,7 +169,7 @@ impl TxnTable {
         let Some(held) = self.held.get_mut(&id) else { return Vec::new() };
         let by_key = &mut self.by_key;
         let is_released = |(key, _): &&(Bytes, Change)| {
-            by_key.get(key).is_some_and(|whose| *whose == id) && by_key.remove(key).is_some()
+            by_key.get(key).is_some_and(|owner| *owner == id) && by_key.remove(key).is_some()
         };
         let released: Vec<_> = keys.iter().filter(is_released).collect();
         held.keys.retain(|key| by_key.contains_key(key));
@@ -212,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_client_can_name_the_keys_of_rest() {
+    fn barrier_keys_are_system_keys() {
         assert_eq!(barrier_key(7), key_in(SYSTEM_DATABASE, b"rest{7}"));
         assert_ne!(Slot::of(&barrier_key(7)), Slot::of(&barrier_key(8)));
     }

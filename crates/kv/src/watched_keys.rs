@@ -37,8 +37,8 @@ impl WatchedKeys {
         if !keys.is_empty() {
             self.changed.extend(keys.take(key));
         }
-        if let Some(touched) = &mut self.touched {
-            touched.add(self.by, key);
+        if let Some(modified) = &mut self.touched {
+            modified.add(self.by, key);
         }
     }
 

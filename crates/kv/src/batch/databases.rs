@@ -28,27 +28,28 @@ impl<S: Store> Batch<'_, S> {
             return;
         }
         self.tables.slots.has_databases = true;
-        let place = layout::database_keys(slot, incarnation, database);
+        let row_key = layout::database_keys(slot, incarnation, database);
         let merged = Merged { store: self.store, overlay: self.overlay };
-        let row = merged.get(&place).map_err(MachineError::from);
-        let counted = row.and_then(|row| match row {
+        let row = merged.get(&row_key).map_err(MachineError::from);
+        let counts = row.and_then(|row| match row {
             Some(row) => Ok(DatabaseKeys::decode(&row.into_bytes())?),
             None => Ok(DatabaseKeys::default()),
         });
-        let Some(mut counted) = self.check(counted) else { return };
-        counted.add(keys, expiring);
-        if counted.keys == 0 {
-            self.overlay.delete(place);
+        let Some(mut counts) = self.check(counts) else { return };
+        counts.add(keys, expiring);
+        if counts.keys == 0 {
+            self.overlay.delete(row_key);
         } else {
-            self.overlay.put(place, counted.encode());
+            self.overlay.put(row_key, counts.encode());
         }
     }
 
     /// Returns whether a database is selected and other databases also have keys.
     pub(crate) fn is_one_of_several(&self) -> bool {
-        let chosen = self.database.get().is_some();
-        let of_system = || LASTING.iter().filter(|key| self.get(key).is_some()).count() as u64;
-        chosen && self.len() + of_system() < self.tables.slots.keys()
+        let selected = self.database.get().is_some();
+        let system_key_count =
+            || LASTING.iter().filter(|key| self.get(key).is_some()).count() as u64;
+        selected && self.len() + system_key_count() < self.tables.slots.keys()
     }
 
     /// Returns the system keys, which survive a flush.
@@ -72,25 +73,26 @@ impl<S: Store> Batch<'_, S> {
             dirty_keys::clear_tracked(self, slot);
             return self.tables.slots.flush(slot);
         }
-        let chosen = self.database.get();
+        let selected = self.database.get();
         for database in 0..=SYSTEM_DATABASE {
             self.database.set(Some(database));
             self.delete_each(Some(&[slot]));
         }
-        self.database.set(chosen);
+        self.database.set(selected);
     }
 
     /// Deletes the keys of the selected database one by one, restricted to the sorted slots in
     /// `only` if given.
     pub(crate) fn delete_each(&mut self, only: Option<&[Slot]>) {
-        let chosen = self.database.get().unwrap_or(0);
-        let all = usize::try_from(self.tables.slots.keys()).unwrap_or(usize::MAX);
+        let selected = self.database.get().unwrap_or(0);
+        let key_count = usize::try_from(self.tables.slots.keys()).unwrap_or(usize::MAX);
         // Clients cannot name reserved keys, so this one can represent the whole keyspace.
-        if self.meter.scan_elements(&PAGE_MARK, all, 0).is_err() {
+        if self.meter.scan_elements(&PAGE_MARK, key_count, 0).is_err() {
             return;
         }
-        let is_meant = |slot: Slot, key: &[u8]| {
-            split_key(key).0 == chosen && only.is_none_or(|only| only.binary_search(&slot).is_ok())
+        let is_selected = |slot: Slot, key: &[u8]| {
+            split_key(key).0 == selected
+                && only.is_none_or(|only| only.binary_search(&slot).is_ok())
         };
         let mut live = LiveRows::from(ScanPosition::START, &self.tables.slots).of_keys();
         let mut keys = Vec::new();
@@ -98,8 +100,8 @@ impl<S: Store> Batch<'_, S> {
             let merged = Merged { store: self.store, overlay: self.overlay };
             let chunk = self.check(live.chunk(&merged, &self.tables.slots, usize::MAX));
             let Some(chunk) = chunk.flatten() else { break };
-            let meant = chunk.into_iter().filter(|row| is_meant(row.slot, &row.key));
-            keys.extend(meant.map(|row| row.key));
+            let matching = chunk.into_iter().filter(|row| is_selected(row.slot, &row.key));
+            keys.extend(matching.map(|row| row.key));
         }
         for key in keys {
             self.remove(&key);
@@ -112,16 +114,16 @@ impl<S: Store> Batch<'_, S> {
             return;
         }
         let merged = Merged { store: self.store, overlay: self.overlay };
-        let mut gone = Vec::new();
+        let mut dead_keys = Vec::new();
         let (from, to) = layout::all_database_keys();
-        let read = each_row(&merged, from, &to, |place, _| {
-            let (slot, incarnation, _) = layout::read_database_keys(place)?;
+        let result = each_row(&merged, from, &to, |row_key, _| {
+            let (slot, incarnation, _) = layout::read_database_keys(row_key)?;
             if incarnation < self.tables.slots.get(slot).incarnation {
-                gone.push(place.clone());
+                dead_keys.push(row_key.clone());
             }
             Ok(())
         });
-        self.check(read);
-        gone.into_iter().for_each(|place| self.overlay.delete(place));
+        self.check(result);
+        dead_keys.into_iter().for_each(|row_key| self.overlay.delete(row_key));
     }
 }

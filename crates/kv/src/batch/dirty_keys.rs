@@ -18,17 +18,17 @@ pub(super) fn note_change<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, key: &
         batch.overlay.put(layout::changed(slot, key), index);
         if batch.export_cache.has(slot) {
             let merged = Merged { store: batch.store, overlay: batch.overlay };
-            let mut failed = None;
+            let mut read_error = None;
             let row = |row_key: &[u8]| {
                 let row = merged.get(row_key).unwrap_or_else(|error| {
-                    failed = Some(error);
+                    read_error = Some(error);
                     None
                 });
                 row.map(Row::into_bytes)
             };
             let incarnation = batch.tables.slots.get(slot).incarnation;
             batch.export_cache.key_changes(slot, incarnation, key, batch.index, row);
-            batch.check(failed.map_or(Ok(()), Err));
+            batch.check(read_error.map_or(Ok(()), Err));
         }
     }
 }
@@ -45,21 +45,21 @@ pub(super) fn clear_tracked<S: Store>(batch: &mut Batch<'_, S>, slot: Slot) {
 /// Reinserts the expiries of staged rows after the expiry index has started a new generation.
 pub(super) fn redo_due<S: Store>(batch: &mut Batch<'_, S>) -> Result<(), MachineError> {
     let merged = Merged { store: batch.store, overlay: batch.overlay };
-    let mut dues = Vec::new();
+    let mut expiries = Vec::new();
     let (from, to) = layout::all_staged();
     each_row(&merged, from, &to, |_, row| {
         let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
         let (from, to) = layout::data_of(slot, state.incarnation);
         each_row(&merged, from, &to, |key, row| {
-            if let Some(due) = read_header(row)?.expires {
+            if let Some(expiry) = read_header(row)?.expires {
                 let (_, incarnation, key) = layout::read_data_key(key)?;
-                dues.push((due, slot, incarnation, key));
+                expiries.push((expiry, slot, incarnation, key));
             }
             Ok(())
         })
     })?;
-    for (due, slot, incarnation, key) in dues {
-        batch.put_due_row(due, slot, incarnation, &key);
+    for (expiry, slot, incarnation, key) in expiries {
+        batch.put_due_row(expiry, slot, incarnation, &key);
     }
     Ok(())
 }

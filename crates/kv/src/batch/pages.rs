@@ -31,26 +31,30 @@ pub(crate) type PageGcCursor = Option<((PageKey, u64), Vec<u8>)>;
 
 impl<S: Store> Batch<'_, S> {
     /// Writes the dirty pages of `value`, which replaces the value under `row_key` whose pages are
-    /// `known`. Some writes may be deferred: see [`Overlay`](crate::state::overlay::Overlay).
+    /// `old_home`. Some writes may be deferred: see [`Overlay`](crate::state::overlay::Overlay).
     pub(super) fn put_pages(
         &mut self,
         (slot, row_key): (Slot, &[u8]),
         value: Value,
-        known: Option<Home>,
+        old_home: Option<Home>,
         version: u64,
     ) -> WithPages {
         let mut changes = Vec::new();
         // A migrating slot must track every dirty page, so its writes are not deferred.
-        let may_wait = !self.is_tracked(slot);
-        let kept = value.into_pages(known, version, may_wait, &mut |page, change| {
+        let may_defer = !self.is_tracked(slot);
+        let paged = value.into_pages(old_home, version, may_defer, &mut |page, change| {
             changes.push((page, change));
         });
         for (page, change) in changes {
-            let life = kept.home.map_or(0, |home| home.life);
-            self.put_page(PageKey { slot, life, page }, change.node.map(Row::Page), change.is_new);
+            let generation = paged.home.map_or(0, |home| home.life);
+            self.put_page(
+                PageKey { slot, life: generation, page },
+                change.node.map(Row::Page),
+                change.is_new,
+            );
         }
-        self.leave_pages((slot, row_key), known, kept.home);
-        kept
+        self.leave_pages((slot, row_key), old_home, paged.home);
+        paged
     }
 
     fn put_page(&mut self, page: PageKey, row: Option<Row>, is_new: bool) {
@@ -58,84 +62,87 @@ impl<S: Store> Batch<'_, S> {
             dirty_keys::note_change(self, page.slot, &page.to_bytes());
         }
         let incarnation = self.tables.slots.get(page.slot).incarnation;
-        let place = Bytes::copy_from_slice(&layout::page(page, incarnation));
+        let row_key = Bytes::copy_from_slice(&layout::page(page, incarnation));
         match row {
             Some(row) => {
-                let counts = is_new && !injected(InjectedBug::PageUncounted);
-                self.tables.slots.count_pages(page.slot, i64::from(counts));
-                self.overlay.put(place, row);
+                let is_counted = is_new && !injected(InjectedBug::PageUncounted);
+                self.tables.slots.count_pages(page.slot, i64::from(is_counted));
+                self.overlay.put(row_key, row);
             }
             None => {
                 self.tables.slots.count_pages(page.slot, -1);
-                self.overlay.delete(place);
+                self.overlay.delete(row_key);
             }
         }
     }
 
-    /// Writes a tombstone for the page generation `before`, unless the collection under `row_key`
-    /// still uses it in `now`.
+    /// Writes a tombstone for the page generation `old`, unless the collection under `row_key`
+    /// still uses it in `new`.
     pub(super) fn leave_pages(
         &mut self,
         (slot, row_key): (Slot, &[u8]),
-        before: Option<Home>,
-        now: Option<Home>,
+        old: Option<Home>,
+        new: Option<Home>,
     ) {
-        let is_over = |home: &Home| now.is_none_or(|now| now.life != home.life);
-        let Some(Home { life, .. }) = before.filter(is_over) else { return };
+        let is_replaced = |home: &Home| new.is_none_or(|new| new.life != home.life);
+        let Some(Home { life: generation, .. }) = old.filter(is_replaced) else { return };
         if injected(InjectedBug::PagesStay) {
             return;
         }
-        let written = self.overlay.write_pages(row_key);
-        self.check(written);
-        let end = PageKey { slot, life, page: END };
+        let result = self.overlay.write_pages(row_key);
+        self.check(result);
+        let tombstone = PageKey { slot, life: generation, page: END };
         let due = self.tables.log_time.max(LogTime(1));
         let header = Header { kind: Kind::String, expires: Some(due), version: 0, home: None };
-        self.put_page(end, Some(layout::data_row(header, &[]).into()), true);
+        self.put_page(tombstone, Some(layout::data_row(header, &[]).into()), true);
         let incarnation = self.tables.slots.get(slot).incarnation;
-        self.put_due(due, slot, incarnation, &end.to_bytes());
+        self.put_due(due, slot, incarnation, &tombstone.to_bytes());
         *self.next_due = due.0.min(*self.next_due);
     }
 
-    /// Deletes up to `most` pages of a dead generation, and returns their number. Fewer than `most`
-    /// means that none remain and the tombstone is deleted too.
+    /// Deletes up to `limit` pages of a dead generation, and returns their number. Fewer than
+    /// `limit` means that none remain and the tombstone is deleted too.
     pub(crate) fn collect_pages(
         &mut self,
         due: &DueKey,
-        most: usize,
+        limit: usize,
     ) -> Result<usize, MachineError> {
-        let Some(end) = PageKey::read(&due.key) else { return Ok(0) };
-        let most = if injected(InjectedBug::DeadPagesByBatch) && self.overlay.is_empty() {
+        let Some(tombstone) = PageKey::read(&due.key) else { return Ok(0) };
+        let limit = if injected(InjectedBug::DeadPagesByBatch) && self.overlay.is_empty() {
             1
         } else {
-            most
+            limit
         };
-        let PageKey { slot, life, .. } = end;
-        let (first, to) = layout::pages_of(slot, due.incarnation, life);
-        let of = (end, due.incarnation);
-        let reached = self.collected.take().filter(|(other, _)| *other == of);
-        let mut from = reached.map_or(first, |(_, place)| place);
+        let PageKey { slot, life: generation, .. } = tombstone;
+        let (first, to) = layout::pages_of(slot, due.incarnation, generation);
+        let cursor_id = (tombstone, due.incarnation);
+        let cursor = self.collected.take().filter(|(id, _)| *id == cursor_id);
+        let mut from = cursor.map_or(first, |(_, row_key)| row_key);
         let mut dead = Vec::new();
-        while dead.len() < most {
+        while dead.len() < limit {
             let merged = Merged { store: self.store, overlay: self.overlay };
-            let wanted = most - dead.len();
-            let rows = merged.range(&from, &to, wanted)?;
-            for (place, _) in &rows {
-                let (_, _, key) = layout::read_data_key(place)?;
+            let remaining = limit - dead.len();
+            let rows = merged.range(&from, &to, remaining)?;
+            for (row_key, _) in &rows {
+                let (_, _, key) = layout::read_data_key(row_key)?;
                 // The range may include pages of another collection.
-                dead.extend(PageKey::read(&key).filter(|page| page.life == life && *page != end));
+                dead.extend(
+                    PageKey::read(&key)
+                        .filter(|page| page.life == generation && *page != tombstone),
+                );
             }
             match rows.last() {
-                Some((last, _)) if rows.len() == wanted => from = behind(last),
+                Some((last, _)) if rows.len() == remaining => from = behind(last),
                 _ => break,
             }
         }
         let count = dead.len();
         dead.into_iter().for_each(|page| self.put_page(page, None, false));
-        if count < most {
+        if count < limit {
             self.remove_due(Some(LogTime(due.due)), slot, due.incarnation, &due.key);
-            self.put_page(end, None, false);
+            self.put_page(tombstone, None, false);
         } else {
-            *self.collected = Some((of, from));
+            *self.collected = Some((cursor_id, from));
         }
         Ok(count)
     }

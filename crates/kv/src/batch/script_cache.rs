@@ -18,8 +18,8 @@ const EVALUATED_MAX: u64 = 500;
 const COUNT: u16 = u16::MAX;
 
 impl<S: Store> Batch<'_, S> {
-    pub(super) fn script_row(&self, sum: &[u8]) -> Option<Row> {
-        self.row_apart(&layout::script(sum))
+    pub(super) fn script_row(&self, sha1: &[u8]) -> Option<Row> {
+        self.row_apart(&layout::script(sha1))
     }
 
     fn row_apart(&self, key: &[u8]) -> Option<Row> {
@@ -29,35 +29,35 @@ impl<S: Store> Batch<'_, S> {
 
 pub(super) use script_rows::text;
 
-pub(super) fn keep<S: Store>(state: &mut Batch<'_, S>, text: &Bytes, is_loaded: bool) {
-    let sum = Bytes::from(sha1_hex(text));
-    let known = state.script_row(&sum).map(Row::into_bytes);
-    if known.is_some_and(|row| !is_loaded || row.first() == Some(&LOADED)) {
+pub(super) fn keep<S: Store>(batch: &mut Batch<'_, S>, text: &Bytes, is_loaded: bool) {
+    let sha1 = Bytes::from(sha1_hex(text));
+    let existing = batch.script_row(&sha1).map(Row::into_bytes);
+    if existing.is_some_and(|row| !is_loaded || row.first() == Some(&LOADED)) {
         return;
     }
-    state.overlay.put(layout::script(&sum), script_rows::row(text, is_loaded));
+    batch.overlay.put(layout::script(&sha1), script_rows::row(text, is_loaded));
     if is_loaded {
         return;
     }
     // Take the next position in the ring, and evict its script unless that has been loaded since.
-    let count = state.row_apart(&layout::evaluated(COUNT)).map(Row::into_bytes);
+    let count = batch.row_apart(&layout::evaluated(COUNT)).map(Row::into_bytes);
     let count = count.and_then(|row| row[..].try_into().ok()).map_or(0, u64::from_be_bytes);
-    let place = layout::evaluated((count % EVALUATED_MAX) as u16);
-    if let Some(oldest) = state.row_apart(&place).map(Row::into_bytes)
-        && oldest != sum
-        && state.script_row(&oldest).is_some_and(|row| row.into_bytes().first() != Some(&LOADED))
+    let ring_key = layout::evaluated((count % EVALUATED_MAX) as u16);
+    if let Some(oldest) = batch.row_apart(&ring_key).map(Row::into_bytes)
+        && oldest != sha1
+        && batch.script_row(&oldest).is_some_and(|row| row.into_bytes().first() != Some(&LOADED))
     {
-        state.overlay.delete(layout::script(&oldest));
+        batch.overlay.delete(layout::script(&oldest));
     }
-    state.overlay.put(place, sum);
+    batch.overlay.put(ring_key, sha1);
     let count = Bytes::copy_from_slice(&(count + 1).to_be_bytes());
-    state.overlay.put(layout::evaluated(COUNT), count);
+    batch.overlay.put(layout::evaluated(COUNT), count);
 }
 
-pub(super) fn forget<S: Store>(state: &mut Batch<'_, S>) {
+pub(super) fn forget<S: Store>(batch: &mut Batch<'_, S>) {
     let (from, to) = layout::scripts();
-    let rows = Merged { store: state.store, overlay: state.overlay }.range(&from, &to, usize::MAX);
-    for (key, _) in state.check(rows).unwrap_or_default() {
-        state.overlay.delete(key);
+    let rows = Merged { store: batch.store, overlay: batch.overlay }.range(&from, &to, usize::MAX);
+    for (key, _) in batch.check(rows).unwrap_or_default() {
+        batch.overlay.delete(key);
     }
 }

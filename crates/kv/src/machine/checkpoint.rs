@@ -49,7 +49,7 @@ impl EntryProgress {
     /// Returns the number of commands of this entry that are already committed, or `None` if it has
     /// no checkpoint.
     pub(super) fn resumes(&self, index: Index) -> Option<u64> {
-        self.stored.filter(|(entry, _)| *entry == index).map(|(_, done)| done)
+        self.stored.filter(|(entry, _)| *entry == index).map(|(_, completed)| completed)
     }
 }
 
@@ -74,7 +74,7 @@ impl<S: Store> Machine<S> {
         let usage = Usage::new(Budget::STANDARD, Scope::Unbudgeted);
         let mark = usage.meter().begin(true);
         let mut replies = Vec::new();
-        for (done, command) in (1..).zip(commands).skip(resumed.unwrap_or(0) as usize) {
+        for (completed, command) in (1..).zip(commands).skip(resumed.unwrap_or(0) as usize) {
             let mut batch = self.batch();
             batch.meter = usage.meter();
             replies.push(match command {
@@ -82,7 +82,7 @@ impl<S: Store> Machine<S> {
                 Parsed::Write(write) => write.execute(&mut batch),
             });
             batch.failed.take().map_or(Ok(()), Err)?;
-            self.checkpoint_if_large(done)?;
+            self.checkpoint_if_large(completed)?;
         }
         self.effort = self.effort.saturating_add(usage.effort());
         Ok(match resumed {
@@ -91,8 +91,8 @@ impl<S: Store> Machine<S> {
         })
     }
 
-    /// Commits the first `done` commands of the current entry, if their effects are large.
-    pub(super) fn checkpoint_if_large(&mut self, done: u64) -> Result<(), MachineError> {
+    /// Commits the first `completed` commands of the current entry, if their effects are large.
+    pub(super) fn checkpoint_if_large(&mut self, completed: u64) -> Result<(), MachineError> {
         // Measuring takes a pass over the overlay, so skip it until the limit may have been
         // reached.
         if self.overlay.bytes_put() <= self.progress.weigh_at.max(OVERLAY_BYTES_MAX) {
@@ -105,9 +105,9 @@ impl<S: Store> Machine<S> {
         if let Some((client, low)) = self.progress.raised_low.take() {
             self.delta_log.low(client, low, self.tables.log_time);
         }
-        let row = [self.applying.0.to_be_bytes(), done.to_be_bytes()].concat();
+        let row = [self.applying.0.to_be_bytes(), completed.to_be_bytes()].concat();
         self.overlay.put(Bytes::from_static(&layout::CHECKPOINT), row);
-        (self.progress.stored, self.progress.weigh_at) = (Some((self.applying, done)), 0);
+        (self.progress.stored, self.progress.weigh_at) = (Some((self.applying, completed)), 0);
         self.commit(LogTime(0), self.progress.previous)
     }
 

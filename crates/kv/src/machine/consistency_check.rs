@@ -26,24 +26,28 @@ impl<S: Store> Machine<S> {
     /// Applies a consistency check. Fails if this replica's checksum for an earlier check differs
     /// from the leader's.
     pub(super) fn check(&mut self, index: Index, check: Check) -> Result<(), MachineError> {
-        if let Some((at, leaders)) = check.before
-            && let Some(own) = self.sums.of(at)
-            && own != leaders
+        if let Some((at, leader_checksum)) = check.before
+            && let Some(local_checksum) = self.sums.of(at)
+            && local_checksum != leader_checksum
         {
-            return Err(MachineError::Differs { at, own, leaders });
+            return Err(MachineError::Differs {
+                at,
+                own: local_checksum,
+                leaders: leader_checksum,
+            });
         }
         self.overlay.write_all_pages()?;
         let (rows, tables) = (self.merged(), &self.tables);
-        let mut summary = StateDigest::default();
+        let mut digest = StateDigest::default();
         if check.from == 0 {
-            summary.tables(tables);
+            digest.tables(tables);
             if let Some(state) = rows.get(&layout::STEWARD)? {
-                summary.ownership(&state.into_bytes());
+                digest.ownership(&state.into_bytes());
             }
         }
-        let next = checksum_range(&mut summary, &rows, tables, check.from)?;
-        let sum = summary.sum();
-        self.sums.add(Checked { at: index, sum, next });
+        let next = checksum_range(&mut digest, &rows, tables, check.from)?;
+        let checksum = digest.sum();
+        self.sums.add(Checked { at: index, sum: checksum, next });
         Ok(())
     }
 }
@@ -51,7 +55,7 @@ impl<S: Store> Machine<S> {
 /// Checksums live rows starting at the scan position `from`. Returns the next position, or 0 at the
 /// end.
 fn checksum_range<S: Store>(
-    summary: &mut StateDigest,
+    digest: &mut StateDigest,
     rows: &Merged<'_, S>,
     tables: &Tables,
     from: u64,
@@ -60,15 +64,15 @@ fn checksum_range<S: Store>(
     let (mut count, mut bytes, mut last) = (0, 0, from);
     while let Some(chunk) = live.chunk(rows, &tables.slots, ROWS)? {
         for LiveRow { key, row, .. } in chunk {
-            let place = ScanPosition::of(&key).number();
-            if (count >= ROWS || bytes >= BYTES) && place != last {
-                return Ok(place);
+            let position = ScanPosition::of(&key).number();
+            if (count >= ROWS || bytes >= BYTES) && position != last {
+                return Ok(position);
             }
             // Count serialized bytes, not the in-memory size: all replicas must stop at the same
             // row.
             let row = row.into_bytes();
-            summary.row(&key, &row);
-            (count, bytes, last) = (count + 1, bytes + row.len(), place);
+            digest.row(&key, &row);
+            (count, bytes, last) = (count + 1, bytes + row.len(), position);
         }
     }
     Ok(0)

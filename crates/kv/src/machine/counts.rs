@@ -50,13 +50,13 @@ impl<S: Store> Machine<S> {
         slots.due_sums.reached().or(sizes).is_none()
     }
 
-    /// Counts up to `most` rows of the expiry index, and returns whether rows remain. The overlay
+    /// Counts up to `limit` rows of the expiry index, and returns whether rows remain. The overlay
     /// must be empty.
-    pub(super) fn count_due_rows(&mut self, most: usize) -> Result<bool, MachineError> {
-        let Some(upto) = self.tables().slots.due_sums.reached() else { return Ok(false) };
+    pub(super) fn count_due_rows(&mut self, limit: usize) -> Result<bool, MachineError> {
+        let Some(cursor) = self.tables().slots.due_sums.reached() else { return Ok(false) };
         let (start, end) = layout::due_between(self.tables().generation, 0, u64::MAX);
-        let from = if upto.is_empty() { start } else { layout::behind(upto) };
-        let rows = Stored(self.store()).range(&from, &end, most)?;
+        let from = if cursor.is_empty() { start } else { layout::behind(cursor) };
+        let rows = Stored(self.store()).range(&from, &end, limit)?;
         let slots = &mut self.tables_mut().slots;
         for (row, _) in &rows {
             let due = read_due_key(row)?;
@@ -66,7 +66,7 @@ impl<S: Store> Machine<S> {
             let is_live = slots.get(due.slot).incarnation == due.incarnation;
             slots.due_sums.count((due.slot, due.incarnation), Expiring::one(due.due), is_live);
         }
-        slots.due_sums.reach(rows.into_iter().nth(most - 1).map(|(last, _)| last));
+        slots.due_sums.reach(rows.into_iter().nth(limit - 1).map(|(last, _)| last));
         Ok(slots.due_sums.reached().is_some())
     }
 }
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_walk_in_pieces_counts_each_key_once_whatever_changes_meanwhile() {
+    fn incremental_scan_counts_each_key_once() {
         let mut machine = Machine::open(MemStore::new()).unwrap();
         for key in 0..60 {
             run(&mut machine, &format!("SET k{key} v PX {}", 10_000 + key * 100));
@@ -122,15 +122,15 @@ mod tests {
             run(&mut machine, &format!("SET n{step} v PX {}", 10_000 + (key * 37 % 60) * 100));
         }
         while machine.count_due_rows(3).unwrap() {}
-        let found = machine.key_counts().unwrap();
-        let mut again = Machine::open(machine.into_store()).unwrap();
-        assert!(!again.count_expiring().unwrap());
-        assert_eq!(found, again.key_counts().unwrap());
-        assert_eq!((found.keys, found.expiring.unwrap().keys), (60, 40));
+        let counts = machine.key_counts().unwrap();
+        let mut reopened = Machine::open(machine.into_store()).unwrap();
+        assert!(!reopened.count_expiring().unwrap());
+        assert_eq!(counts, reopened.key_counts().unwrap());
+        assert_eq!((counts.keys, counts.expiring.unwrap().keys), (60, 40));
     }
 
     #[test]
-    fn the_mean_is_over_the_keys_that_expire() {
+    fn mean_ttl_covers_only_expiring_keys() {
         let mut machine = Machine::open(MemStore::new()).unwrap();
         let none = Expiring::default();
         assert_eq!(
@@ -141,9 +141,9 @@ mod tests {
         for request in ["SET a v PX 100", "SET b v PX 300", "SET c v"] {
             run(&mut machine, request);
         }
-        let found = machine.key_counts().unwrap();
-        assert_eq!(found.keys, 3);
-        assert_eq!(found.expiring.unwrap().mean_ttl(LogTime(NOW)), Some(200));
-        assert_eq!(found.expiring.unwrap().mean_ttl(LogTime(NOW + 1_000)), Some(0));
+        let counts = machine.key_counts().unwrap();
+        assert_eq!(counts.keys, 3);
+        assert_eq!(counts.expiring.unwrap().mean_ttl(LogTime(NOW)), Some(200));
+        assert_eq!(counts.expiring.unwrap().mean_ttl(LogTime(NOW + 1_000)), Some(0));
     }
 }

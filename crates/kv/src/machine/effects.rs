@@ -16,8 +16,9 @@ use crate::ownership::{Closed, first_closed};
 use crate::{MachineError, Outcome, Verdict};
 
 impl<S: Store> Machine<S> {
-    /// Returns the indexes of the script entries that took effect in the last [`Machine::apply`]. An entry that was
-    /// answered from completion records is not among them, although its verdicts are [`Verdict::Done`].
+    /// Returns the indexes of the script entries that took effect in the last [`Machine::apply`].
+    /// An entry that was answered from completion records is not among them, although its verdicts
+    /// are [`Verdict::Done`].
     pub fn effective_scripts(&self) -> &[Index] {
         &self.effective_scripts
     }
@@ -29,30 +30,32 @@ impl<S: Store> Machine<S> {
         effects: ScriptEffects,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
-        if let Some(done) = self.progress.resumes(index) {
-            return self.resume(index, effects, done, outcomes);
+        if let Some(completed) = self.progress.resumes(index) {
+            return self.resume(index, effects, completed, outcomes);
         }
         // Admit every write before executing any, because the entry is all-or-nothing.
-        let mut refusals = Vec::with_capacity(effects.runs.len());
+        let mut rejections = Vec::with_capacity(effects.runs.len());
         let mut before: Vec<(ClientId, Seq)> = Vec::new();
         for run in &effects.runs {
-            refusals.push(self.refusal(run, &effects, &before)?);
+            rejections.push(self.refusal(run, &effects, &before)?);
             before.push((run.client, run.seq));
         }
-        let holds = refusals.iter().all(Option::is_none)
+        let is_valid = rejections.iter().all(Option::is_none)
             && (self.holds(index, &effects)? || injected(InjectedBug::ScriptOverOldState))
             && !self.writes_oversized_key(&effects)?;
-        if holds {
+        if is_valid {
             self.effective_scripts.push(index);
         }
         let mut before = 0;
-        for (run, refusal) in effects.runs.into_iter().zip(refusals) {
+        for (run, rejection) in effects.runs.into_iter().zip(rejections) {
             let Run { client, seq, slot, .. } = run;
             let first = before;
             before += run.commands.len() as u64;
-            let verdict = match refusal {
-                Some(refusal) => refusal,
-                None if holds => Verdict::Done(self.replay_commands(run, effects.now, first, 0)?),
+            let verdict = match rejection {
+                Some(rejection) => rejection,
+                None if is_valid => {
+                    Verdict::Done(self.replay_commands(run, effects.now, first, 0)?)
+                }
                 None => {
                     if injected(InjectedBug::ScriptHalfDone)
                         && let Some(first) = run.commands.first()
@@ -67,12 +70,12 @@ impl<S: Store> Machine<S> {
         Ok(())
     }
 
-    /// Finishes an entry of which `done` commands were committed with a checkpoint.
+    /// Finishes an entry of which `completed` commands were committed with a checkpoint.
     fn resume(
         &mut self,
         index: Index,
         effects: ScriptEffects,
-        done: u64,
+        completed: u64,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), MachineError> {
         let mut before = 0;
@@ -80,10 +83,11 @@ impl<S: Store> Machine<S> {
             let Run { client, seq, slot, .. } = run;
             let first = before;
             before += run.commands.len() as u64;
-            // A checkpoint follows a command, so the write with the last such command has no record yet.
-            let reply = match before < done {
+            // A checkpoint follows a command, so the write with the last such command has no record
+            // yet.
+            let reply = match before < completed {
                 true => run.reply,
-                false => self.replay_commands(run, effects.now, first, done)?,
+                false => self.replay_commands(run, effects.now, first, completed)?,
             };
             outcomes.push(Outcome { client, seq, slot, index, verdict: Verdict::Done(reply) });
         }
@@ -104,11 +108,11 @@ impl<S: Store> Machine<S> {
         let request =
             WriteRequest { client, seq, low, deadline, after, slot, command: Bytes::new() };
         let follows = after.is_some_and(|after| before.contains(&(client, after)));
-        let (refusal, rose) = self.admit(client, &request, run.digest, follows)?;
-        if rose {
+        let (rejection, low_advanced) = self.admit(client, &request, run.digest, follows)?;
+        if low_advanced {
             self.delta_log.low(client, low, self.tables.log_time);
         }
-        Ok(refusal)
+        Ok(rejection)
     }
 
     fn closed_to(&self, run: &Run, effects: &ScriptEffects) -> Option<Closed> {
@@ -130,19 +134,23 @@ impl<S: Store> Machine<S> {
         if effects.directly_after.is_some_and(|before| before.next() != index) {
             return Ok(false);
         }
-        let state = self.batch();
-        let holds = effects
+        let batch = self.batch();
+        let is_valid = effects
             .keys
             .iter()
-            .all(|(key, version)| state.get(key).map(|record| record.version) == *version)
-            && effects.versions.iter().all(|(key, version)| state.version(key) == *version)
-            && effects.scripts.iter().all(|(sum, known)| state.script(sum).is_some() == *known);
-        state.failed.take().map_or(Ok(holds), Err)
+            .all(|(key, version)| batch.get(key).map(|record| record.version) == *version)
+            && effects.versions.iter().all(|(key, version)| batch.version(key) == *version)
+            && effects
+                .scripts
+                .iter()
+                .all(|(sha1, is_cached)| batch.script(sha1).is_some() == *is_cached);
+        batch.failed.take().map_or(Ok(is_valid), Err)
     }
 
-    /// Returns whether the entry writes a row whose key stopped every replica of cluster version 2. Those
-    /// releases let scripts create keys of any length. No replica has applied such an entry, so it can be
-    /// skipped; any other entry with a long key must keep its effects, hence the trial run.
+    /// Returns whether the entry writes a row whose key stopped every replica of cluster version 2.
+    /// Those releases let scripts create keys of any length. No replica has applied such an entry,
+    /// so it can be skipped; any other entry with a long key must keep its effects, hence the trial
+    /// run.
     fn writes_oversized_key(&mut self, effects: &ScriptEffects) -> Result<bool, MachineError> {
         let commands = effects.runs.iter().flat_map(|run| &run.commands);
         let mut longest = 0;

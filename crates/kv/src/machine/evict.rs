@@ -91,8 +91,8 @@ impl<S: Store> Machine<S> {
         self.limited.quota = Some(bytes);
     }
 
-    /// Returns by how many bytes the keys exceed the group's [quota](Machine::set_quota), or the whole limit if no
-    /// quota is set.
+    /// Returns by how many bytes the keys exceed the group's [quota](Machine::set_quota), or the
+    /// whole limit if no quota is set.
     pub fn excess(&mut self) -> u64 {
         let quota = self.limited.quota.unwrap_or(self.limited.limit.bytes);
         self.size().map_or(0, |size| size.saturating_sub(quota))
@@ -113,20 +113,20 @@ impl<S: Store> Machine<S> {
             if excess == 0 || victims.len() >= VICTIMS_MAX {
                 break;
             }
-            let mut found = Vec::new();
+            let mut candidates = Vec::new();
             if order != Order::Expiry {
-                self.sample(attempt, order, only_expiring, &mut found)?;
+                self.sample(attempt, order, only_expiring, &mut candidates)?;
             }
-            let mut part = found.len().div_ceil(PART);
-            let is_last = found.is_empty();
+            let mut victim_count = candidates.len().div_ceil(PART);
+            let is_last = candidates.is_empty();
             if is_last && only_expiring {
                 // Use the expiry index: either the policy is `volatile-ttl`, or too few keys have
                 // an expiry for sampling to find them.
-                self.next_to_expire(order, excess, &mut found)?;
-                part = found.len();
+                self.next_to_expire(order, excess, &mut candidates)?;
+                victim_count = candidates.len();
             }
-            found.sort_by(|one, two| (one.rank, &one.key).cmp(&(two.rank, &two.key)));
-            for Candidate { key, version, size, .. } in found.into_iter().take(part) {
+            candidates.sort_by(|a, b| (a.rank, &a.key).cmp(&(b.rank, &b.key)));
+            for Candidate { key, version, size, .. } in candidates.into_iter().take(victim_count) {
                 if excess > 0 && victims.insert(key, version).is_none() {
                     excess = excess.saturating_sub(size);
                 }
@@ -144,7 +144,7 @@ impl<S: Store> Machine<S> {
         attempt: u64,
         order: Order,
         only_expiring: bool,
-        found: &mut Vec<Candidate>,
+        candidates: &mut Vec<Candidate>,
     ) -> Result<(), MachineError> {
         let slots = &self.tables.slots;
         let choice = hash64(self.applied().index.0, &attempt.to_be_bytes());
@@ -152,22 +152,22 @@ impl<S: Store> Machine<S> {
         let Some(mut nth) = choice.checked_rem(slots.keys()) else { return Ok(()) };
         let mut with_keys = slots.used().filter(|(_, state)| state.keys > 0);
         let slot = with_keys.find(|(_, state)| {
-            let is_it = nth < state.keys;
+            let is_chosen = nth < state.keys;
             nth = nth.saturating_sub(state.keys);
-            is_it
+            is_chosen
         });
         let Some((slot, _)) = slot else { return Ok(()) };
         let rows = Stored(&self.store);
         let start = ScanPosition::hashed(slot, choice);
-        let mut left = SAMPLES;
+        let mut remaining = SAMPLES;
         for from in [start, ScanPosition::start_of(slot)] {
             let mut live = LiveRows::from(from, slots).of_keys();
-            while left > 0
-                && let Some(chunk) = live.chunk(&rows, slots, left)?
+            while remaining > 0
+                && let Some(chunk) = live.chunk(&rows, slots, remaining)?
             {
-                left = left.saturating_sub(chunk.len().max(1));
+                remaining = remaining.saturating_sub(chunk.len().max(1));
                 for row in chunk {
-                    found.extend(self.candidate(row.key, &row.row, order, only_expiring)?);
+                    candidates.extend(self.candidate(row.key, &row.row, order, only_expiring)?);
                 }
             }
         }
@@ -179,25 +179,25 @@ impl<S: Store> Machine<S> {
         &self,
         order: Order,
         excess: u64,
-        found: &mut Vec<Candidate>,
+        candidates: &mut Vec<Candidate>,
     ) -> Result<(), MachineError> {
         let now = self.tables.log_time.0;
         let (mut from, to) = layout::due_between(self.tables.generation, now + 1, u64::MAX);
         let mut size = 0;
-        while size < excess && found.len() < VICTIMS_MAX {
+        while size < excess && candidates.len() < VICTIMS_MAX {
             let rows = Stored(&self.store).range(&from, &to, SAMPLES)?;
             for (row, _) in &rows {
                 let due = read_due_key(row)?;
                 let is_live = self.tables.slots.get(due.slot).incarnation == due.incarnation;
-                let place = ScanPosition::of(&due.key);
-                let row_key = layout::data(place, due.incarnation, &due.key);
+                let position = ScanPosition::of(&due.key);
+                let row_key = layout::data(position, due.incarnation, &due.key);
                 if size < excess
                     && is_live
                     && let Some(row) = self.store.get(&row_key)?
                     && let Some(candidate) = self.candidate(due.key, &row, order, true)?
                 {
                     size += candidate.size;
-                    found.push(candidate);
+                    candidates.push(candidate);
                 }
             }
             match rows.last() {
@@ -216,19 +216,19 @@ impl<S: Store> Machine<S> {
         only_expiring: bool,
     ) -> Result<Option<Candidate>, MachineError> {
         let header = row.header()?;
-        let place = ScanPosition::of(&key);
+        let position = ScanPosition::of(&key);
         if only_expiring && header.expires.is_none()
             || header.is_due(self.tables.log_time)
             || PageKey::is_one(&key)
-            || LASTING.iter().any(|own| **own == key)
-            || self.txns.has_keys_of(place.slot())
+            || LASTING.iter().any(|system_key| **system_key == key)
+            || self.txns.has_keys_of(position.slot())
         {
             return Ok(None);
         }
-        let used = self.limited.uses.as_ref().map(|uses| uses.of(place, self.tables.log_time));
+        let usage = self.limited.uses.as_ref().map(|uses| uses.of(position, self.tables.log_time));
         let rank = match order {
-            Order::Idle => used.map_or(0, |used| u64::MAX - used.idle),
-            Order::Rare => used.map_or(0, |used| u64::from(used.frequency)),
+            Order::Idle => usage.map_or(0, |usage| u64::MAX - usage.idle),
+            Order::Rare => usage.map_or(0, |usage| u64::from(usage.frequency)),
             Order::Random => hash64(header.version, &key),
             Order::Expiry => header.expires.map_or(u64::MAX, |at| at.0),
         };
@@ -244,42 +244,42 @@ impl<S: Store> Machine<S> {
                 self.ownership.as_ref().is_none_or(|ownership| ownership.gate(slot) == Gate::Open);
             is_open && !self.txns.has_keys_of(slot)
         };
-        let meant: Vec<_> = victims.iter().filter(|(key, _)| open(key)).collect();
+        let eligible: Vec<_> = victims.iter().filter(|(key, _)| open(key)).collect();
         let mut batch = self.batch();
         let mut evicted = 0;
-        for (key, version) in meant {
+        for (key, version) in eligible {
             evicted += u64::from(batch.evict(key, *version));
         }
-        let failed = batch.failed.take();
+        let error = batch.failed.take();
         self.limited.evicted += evicted;
-        failed.map_or(Ok(()), Err)
+        error.map_or(Ok(()), Err)
     }
 
-    /// Adds up to `most` rows to the size totals. Returns whether rows remain.
-    pub(super) fn count_sizes(&mut self, most: usize) -> Result<bool, MachineError> {
+    /// Adds up to `limit` rows to the size totals. Returns whether rows remain.
+    pub(super) fn count_sizes(&mut self, limit: usize) -> Result<bool, MachineError> {
         /// The limit on bytes read. Rows include their values, which may be megabytes.
         const BYTES: usize = 1 << 20;
-        let (mut left, mut bytes, mut pace) = (most, 0, ReadPacer::START);
-        while left > 0 && bytes < BYTES {
+        let (mut remaining, mut bytes, mut pacer) = (limit, 0, ReadPacer::START);
+        while remaining > 0 && bytes < BYTES {
             let Some(sizes) = &self.tables.slots.sizes else { return Ok(false) };
-            let Some(upto) = sizes.reached() else { return Ok(false) };
+            let Some(cursor) = sizes.reached() else { return Ok(false) };
             let (start, end) = layout::all_data();
-            let from = if upto.is_empty() { start } else { layout::behind(upto) };
-            let wanted = pace.rows().min(left);
-            let rows = Stored(&self.store).range(&from, &end, wanted)?;
-            pace.count(&rows);
-            left -= wanted;
+            let from = if cursor.is_empty() { start } else { layout::behind(cursor) };
+            let batch_size = pacer.rows().min(remaining);
+            let rows = Stored(&self.store).range(&from, &end, batch_size)?;
+            pacer.count(&rows);
+            remaining -= batch_size;
             bytes += rows.iter().map(|(_, row)| row.weight()).sum::<usize>();
-            self.count_sizes_of(&rows, wanted)?;
+            self.count_sizes_of(&rows, batch_size)?;
         }
         Ok(self.tables.slots.sizes.as_ref().is_some_and(|sizes| sizes.reached().is_some()))
     }
 
-    /// Adds the result of a range read with limit `most` to the size totals.
-    fn count_sizes_of(&mut self, rows: &[(Bytes, Row)], most: usize) -> Result<(), MachineError> {
-        let mut last = rows.get(most - 1).map(|(last, _)| last.clone());
-        for (place, row) in rows {
-            let (slot, incarnation, key) = read_data_key(place)?;
+    /// Adds the result of a range read with limit `limit` to the size totals.
+    fn count_sizes_of(&mut self, rows: &[(Bytes, Row)], limit: usize) -> Result<(), MachineError> {
+        let mut last = rows.get(limit - 1).map(|(last, _)| last.clone());
+        for (position, row) in rows {
+            let (slot, incarnation, key) = read_data_key(position)?;
             if PageKey::is_one(&key) {
                 // Pages sort after the keys of their slot and count towards those keys, so skip to
                 // the end of the slot.

@@ -46,13 +46,13 @@ impl OffloadedRead {
         values: Vec<(Bytes, Option<TransferredValue>)>,
         now: LogTime,
     ) -> Result<Self, BadBytes> {
-        let record = |carried: TransferredValue| {
-            let TransferredValue { expires, version, .. } = carried;
-            Ok(Record { value: carried.value()?, expires, version })
+        let record = |transferred: TransferredValue| {
+            let TransferredValue { expires, version, .. } = transferred;
+            Ok(Record { value: transferred.value()?, expires, version })
         };
-        let found =
+        let records =
             values.into_iter().map(|(key, value)| Ok((key, value.map(record).transpose()?)));
-        let values = ReadSnapshot::new(found.collect::<Result<_, _>>()?, now, Budget::STANDARD);
+        let values = ReadSnapshot::new(records.collect::<Result<_, _>>()?, now, Budget::STANDARD);
         Ok(Self { read, values })
     }
 
@@ -63,7 +63,7 @@ impl OffloadedRead {
     pub fn answer(self) -> Result<Reply, MachineError> {
         let reply = self.read.execute(&self.values);
         match self.values.damage.into_inner() {
-            Some(damage) => Err(damage.into()),
+            Some(error) => Err(error.into()),
             None => Ok(reply),
         }
     }
@@ -83,12 +83,12 @@ impl<S: Store> Machine<S> {
         efforts.fold(0, usize::saturating_add) >= LARGE
     }
 
-    /// Returns whether an entry is a tick that expires so many keys that it should not run on a thread which also
-    /// sends heartbeats.
+    /// Returns whether an entry is a tick that expires so many keys that it should not run on a
+    /// thread which also sends heartbeats.
     pub fn expires_many(&self, payload: &[u8]) -> bool {
         const MANY: usize = 64;
-        let Some(stamp) = Proposal::tick_stamp(payload) else { return false };
-        let now = self.tables.log_time.max(stamp).0;
+        let Some(timestamp) = Proposal::tick_stamp(payload) else { return false };
+        let now = self.tables.log_time.max(timestamp).0;
         if self.next_due > now {
             return false;
         }
@@ -104,8 +104,8 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn ask(&self, read: &Read, clock: LogTime) -> Result<Asked, MachineError> {
-        let long_from = read.long_from();
-        if long_from == usize::MAX {
+        let offload_threshold = read.long_from();
+        if offload_threshold == usize::MAX {
             return self.query(read, clock).map(Asked::Answer);
         }
         self.check_usable()?;
@@ -115,7 +115,7 @@ impl<S: Store> Machine<S> {
         let usage = Usage::new(self.read_budget, Scope::Query);
         let view = QueryView { meter: usage.meter(), ..self.view(clock) };
         let lookups = self.queried.counts();
-        let (mut found, mut bytes) = (BTreeMap::new(), 0);
+        let (mut records, mut bytes) = (BTreeMap::new(), 0);
         read.each_key(&mut |key| {
             let record = view.look_up(key);
             bytes += record.as_ref().map_or(0, |record| record.value.weight());
@@ -123,15 +123,15 @@ impl<S: Store> Machine<S> {
                 Some(Value::String(bytes) | Value::Form(_, bytes)) => bytes.len() as u64,
                 _ => 0,
             };
-            if found.insert(key.clone(), record).is_none() {
+            if records.insert(key.clone(), record).is_none() {
                 drop(usage.meter().hold(copied));
             }
         });
         if let Some(refusal) = usage.refusal() {
             return Ok(Asked::Answer(QueryAnswer::Reply(refusal)));
         }
-        let mut values = ReadSnapshot::new(found, view.now(), self.read_budget);
-        let is_long = bytes >= long_from && !read.is_short(&values);
+        let mut values = ReadSnapshot::new(records, view.now(), self.read_budget);
+        let is_long = bytes >= offload_threshold && !read.is_short(&values);
         // The estimate is not charged to the command.
         *values.usage = Usage::new(self.read_budget, Scope::Query);
         if is_long {
@@ -145,11 +145,11 @@ impl<S: Store> Machine<S> {
             self.queried.undo(lookups);
             return Ok(Asked::Answer(QueryAnswer::Due));
         }
-        let aside = OffloadedRead { read: read.clone(), values };
+        let offloaded = OffloadedRead { read: read.clone(), values };
         if is_long {
-            return Ok(Asked::Aside(aside));
+            return Ok(Asked::Aside(offloaded));
         }
-        let reply = aside.answer()?;
+        let reply = offloaded.answer()?;
         self.page_failure().map_or(Ok(Asked::Answer(QueryAnswer::Reply(reply))), Err)
     }
 }
@@ -164,9 +164,9 @@ struct ReadSnapshot {
 }
 
 impl ReadSnapshot {
-    fn new(found: BTreeMap<Bytes, Option<Record>>, now: LogTime, budget: Budget) -> Self {
+    fn new(records: BTreeMap<Bytes, Option<Record>>, now: LogTime, budget: Budget) -> Self {
         Self {
-            found,
+            found: records,
             now,
             damage: RefCell::default(),
             usage: Box::new(Usage::new(budget, Scope::Query)),
@@ -199,8 +199,8 @@ impl Access for ReadSnapshot {
         Vec::new()
     }
 
-    fn is_damaged(&self, found: BadBytes) {
-        self.damage.borrow_mut().get_or_insert(found);
+    fn is_damaged(&self, error: BadBytes) {
+        self.damage.borrow_mut().get_or_insert(error);
     }
 
     fn len(&self) -> u64 {

@@ -24,8 +24,8 @@ pub(super) struct Savepoint {
 }
 
 impl<S: Store> Machine<S> {
-    /// Runs `execute` for `write` within the budget of its entry. Returns the result, or the error reply
-    /// if the budget was exceeded and everything was rolled back.
+    /// Runs `execute` for `write` within the budget of its entry. Returns the result, or the error
+    /// reply if the budget was exceeded and everything was rolled back.
     pub(super) fn within_budget<T>(
         &mut self,
         budget: Option<Budget>,
@@ -45,9 +45,9 @@ impl<S: Store> Machine<S> {
         batch.failed.take().map_or(Ok(()), Err)?;
         self.effort = self.effort.saturating_add(usage.effort());
         match (usage.refusal(), savepoint) {
-            (Some(refusal), Some(savepoint)) => {
+            (Some(rejection), Some(savepoint)) => {
                 self.roll_back(savepoint);
-                Ok(Err(refusal))
+                Ok(Err(rejection))
             }
             _ => {
                 self.overlay.release();
@@ -57,8 +57,8 @@ impl<S: Store> Machine<S> {
         }
     }
 
-    /// Sets a savepoint. A single in-place update always fits its budget, so only a write of several
-    /// commands has to keep a copy of the collection.
+    /// Sets a savepoint. A single in-place update always fits its budget, so only a write of
+    /// several commands has to keep a copy of the collection.
     pub(super) fn savepoint(&mut self, has_several_commands: bool) -> Savepoint {
         self.overlay.begin(has_several_commands);
         self.tables.slots.begin();

@@ -47,8 +47,8 @@ impl<S: Store> Machine<S> {
         if self.txns.is_empty() {
             return None;
         }
-        // `but` is the step's own transaction, whose locks are not conflicts.
-        let but = match write {
+        // `own_txn` is the step's own transaction, whose locks are not conflicts.
+        let own_txn = match write {
             Write::Joint { step } if !step.waits() => return None,
             Write::Joint { step }
                 if let TxnStep::Hold { id, .. } = &**step
@@ -71,20 +71,20 @@ impl<S: Store> Machine<S> {
             _ if injected(InjectedBug::HeldKeysWritten) => return None,
             _ => None,
         };
-        if let Some(slot) = self.txns.group_lock_slot(but) {
+        if let Some(slot) = self.txns.group_lock_slot(own_txn) {
             return Some(lock_wait(slot));
         }
         // Flushes and `SWAPDB` affect all keys, so they wait for every unresolved transaction.
         if write.leaves_litter() || write.data::<SwapDb>().is_some() {
             return self.txns.unresolved_slot().map(lock_wait);
         }
-        let mut held = None;
+        let mut locked = None;
         write.each_key(&mut |key| {
-            if held.is_none() && self.txns.holds(key, but) {
-                held = Some(Slot::of(key));
+            if locked.is_none() && self.txns.holds(key, own_txn) {
+                locked = Some(Slot::of(key));
             }
         });
-        held.map(lock_wait)
+        locked.map(lock_wait)
     }
 
     /// Returns the slot of the group-wide lock, or of the first locked key among `keys`.
@@ -95,9 +95,9 @@ impl<S: Store> Machine<S> {
         if self.txns.is_empty() {
             return None;
         }
-        let all = self.txns.group_lock_slot(None);
-        let one = || keys.find(|key| self.txns.holds(key, None)).map(|key| Slot::of(key));
-        all.or_else(one).map(lock_wait)
+        let group_lock = self.txns.group_lock_slot(None);
+        let key_lock = || keys.find(|key| self.txns.holds(key, None)).map(|key| Slot::of(key));
+        group_lock.or_else(key_lock).map(lock_wait)
     }
 
     /// Returns the slot of a lock that `read` must wait for, if any.
@@ -128,41 +128,52 @@ impl<S: Store> Machine<S> {
         let now = self.tables.log_time;
         match step {
             // Prepare: validate the watched keys, lock the keys, and return their values.
-            TxnStep::Hold { id, home, deadline, keys, unread, watched, stamp, .. } => {
-                if let Some(reply) = stamp.map_or(Ok(None), |stamp| self.recorded_reply(&stamp))? {
+            TxnStep::Hold {
+                id,
+                home: coordinator,
+                deadline,
+                keys,
+                unread,
+                watched,
+                stamp: request_id,
+                ..
+            } => {
+                if let Some(reply) =
+                    request_id.map_or(Ok(None), |request_id| self.recorded_reply(&request_id))?
+                {
                     return Ok(Reply::Array(vec![reply]));
                 }
                 // A failed WATCH takes precedence, and reads no value.
-                let state = self.batch();
+                let batch = self.batch();
                 let has_changed =
-                    watched.iter().any(|(key, version)| state.version(key) != *version);
-                state.failed.take().map_or(Ok(()), Err)?;
+                    watched.iter().any(|(key, version)| batch.version(key) != *version);
+                batch.failed.take().map_or(Ok(()), Err)?;
                 if has_changed {
                     return Ok(Reply::NilArray);
                 }
-                if let Some(refusal) = self.oversized(&keys, &unread, budget)? {
-                    return Ok(refusal);
+                if let Some(rejection) = self.oversized(&keys, &unread, budget)? {
+                    return Ok(rejection);
                 }
-                let state = self.batch();
+                let batch = self.batch();
                 let unread: BTreeSet<&Bytes> = unread.iter().collect();
                 let values = keys.iter().map(|key| {
                     if let Some(databases) = exchanged_by(key) {
-                        return Some(Share::of(&state, databases).carried());
+                        return Some(Share::of(&batch, databases).carried());
                     }
-                    let carried = if unread.contains(key) {
+                    let transferred = if unread.contains(key) {
                         TransferredValue::unread
                     } else {
                         TransferredValue::of
                     };
-                    state.get(key).as_ref().map(carried)
+                    batch.get(key).as_ref().map(transferred)
                 });
                 let values = Values(values.collect());
-                state.failed.take().map_or(Ok(()), Err)?;
+                batch.failed.take().map_or(Ok(()), Err)?;
                 let bytes: usize = values.0.iter().flatten().map(|value| value.form.len()).sum();
                 if bytes > TRANSFER_BYTES_MAX {
                     return Ok(too_large(bytes as u64));
                 }
-                let held = Held { home, deadline, since: now, keys };
+                let held = Held { home: coordinator, deadline, since: now, keys };
                 self.txns.hold(id, held, &mut self.overlay);
                 Ok(values.reply())
             }
@@ -171,11 +182,12 @@ impl<S: Store> Machine<S> {
                 self.commit_swap_db(decision, budget)
             }
             TxnStep::Decide(decision) => {
-                let is_own =
-                    |stamp: &&RequestId| decision.own.iter().any(|key| Slot::of(key) == stamp.slot);
-                let own_stamp = decision.stamp.as_ref().filter(is_own);
-                if let Some(reply) =
-                    own_stamp.map_or(Ok(None), |stamp| self.recorded_reply(stamp))?
+                let is_local = |request_id: &&RequestId| {
+                    decision.own.iter().any(|key| Slot::of(key) == request_id.slot)
+                };
+                let local_request_id = decision.stamp.as_ref().filter(is_local);
+                if let Some(reply) = local_request_id
+                    .map_or(Ok(None), |request_id| self.recorded_reply(request_id))?
                 {
                     let keys = decision.held.into_iter().map(|(key, _)| (key, None)).collect();
                     let decided = Decided { home: decision.home, keys, record: None };
@@ -184,9 +196,9 @@ impl<S: Store> Machine<S> {
                 }
                 // The commit point: execute the command over the local keys and the participants'
                 // values.
-                let executed = self.within_budget(budget, &decision.write, |state| {
-                    state.now = time;
-                    let mut joined = Joined::new(state, &decision)?;
+                let executed = self.within_budget(budget, &decision.write, |batch| {
+                    batch.now = time;
+                    let mut joined = Joined::new(batch, &decision)?;
                     let reply = decision.write.execute(&mut joined);
                     // A native client's completion record travels with the values.
                     let recorded = decision.stamp.as_ref().map_or(0, |_| weight(&reply));
@@ -198,19 +210,23 @@ impl<S: Store> Machine<S> {
                     ))
                 })?;
                 // If the budget was exceeded, the participants unlock their keys without changes.
-                let (reply, keys) = executed.unwrap_or_else(|refusal| {
+                let (reply, keys) = executed.unwrap_or_else(|rejection| {
                     Ok((
-                        refusal,
+                        rejection,
                         decision.held.iter().map(|(key, _)| (key.clone(), None)).collect(),
                     ))
                 })?;
-                let is_own = own_stamp.is_some();
-                let Decision { id, home, stamp, .. } = decision;
-                let mut record = stamp.map(|stamp| (stamp, reply.clone()));
-                if let Some((stamp, reply)) = record.take_if(|_| is_own) {
-                    self.keep_record(&stamp, &reply);
+                let is_local = local_request_id.is_some();
+                let Decision { id, home: coordinator, stamp: request_id, .. } = decision;
+                let mut record = request_id.map(|request_id| (request_id, reply.clone()));
+                if let Some((request_id, reply)) = record.take_if(|_| is_local) {
+                    self.keep_record(&request_id, &reply);
                 }
-                self.txns.decide(id, Decided { home, keys, record }, &mut self.overlay);
+                self.txns.decide(
+                    id,
+                    Decided { home: coordinator, keys, record },
+                    &mut self.overlay,
+                );
                 Ok(reply)
             }
             TxnStep::Release { id, keys, record } => {
@@ -218,26 +234,28 @@ impl<S: Store> Machine<S> {
                 // has no effect.
                 let released = self.txns.release(id, &keys, now, &mut self.overlay);
                 let record = record.filter(|_| !released.is_empty());
-                let mut state = self.batch();
+                let mut batch = self.batch();
                 for (key, change) in released {
                     match change {
                         Some(Some(share)) if let Some(databases) = exchanged_by(key) => {
-                            Share::read(share)?.exchange(&mut state, databases);
+                            Share::read(share)?.exchange(&mut batch, databases);
                         }
                         None => {}
-                        Some(None) => drop(state.remove(key)),
-                        Some(Some(carried)) => {
-                            state.put_value(key, carried.value()?, carried.expires);
+                        Some(None) => drop(batch.remove(key)),
+                        Some(Some(transferred)) => {
+                            batch.put_value(key, transferred.value()?, transferred.expires);
                         }
                     }
                 }
-                state.failed.take().map_or(Ok(()), Err)?;
-                if let Some((stamp, reply)) = record {
-                    self.keep_record(&stamp, &reply);
+                batch.failed.take().map_or(Ok(()), Err)?;
+                if let Some((request_id, reply)) = record {
+                    self.keep_record(&request_id, &reply);
                 }
                 Ok(Reply::Ok)
             }
-            TxnStep::Withdraw { id, home, deadline } => self.withdraw(id, home, deadline),
+            TxnStep::Withdraw { id, home: coordinator, deadline } => {
+                self.withdraw(id, coordinator, deadline)
+            }
             TxnStep::Forget { id, .. } => {
                 self.txns.forget(id, &mut self.overlay);
                 Ok(Reply::Ok)
@@ -256,23 +274,23 @@ impl<S: Store> Machine<S> {
     ) -> Result<Option<Reply>, MachineError> {
         let usage = budget.map(|budget| Usage::new(budget, Scope::Command));
         let unread: BTreeSet<&Bytes> = unread.iter().collect();
-        let mut state = self.batch();
-        let (mut bytes, mut refusal) = (0, None);
+        let mut batch = self.batch();
+        let (mut bytes, mut rejection) = (0, None);
         for key in keys.iter().filter(|key| !unread.contains(key) || exchanged_by(key).is_some()) {
             if let Some(databases) = exchanged_by(key) {
-                state.meter = usage.as_ref().map_or(Meter::UNLIMITED, Usage::meter);
-                refusal = Share::of(&state, databases).charge(&state, databases).err();
+                batch.meter = usage.as_ref().map_or(Meter::UNLIMITED, Usage::meter);
+                rejection = Share::of(&batch, databases).charge(&batch, databases).err();
                 break;
             }
             // This estimate loads no pages, and may be a few times too high. The exact size is
             // checked later.
-            bytes += state.get(key).map_or(0, |record| logical_bytes(&record.value));
+            bytes += batch.get(key).map_or(0, |record| logical_bytes(&record.value));
             if bytes > 16 * TRANSFER_BYTES_MAX as u64 {
-                refusal = Some(too_large(bytes));
+                rejection = Some(too_large(bytes));
                 break;
             }
         }
-        state.failed.take().map_or(Ok(refusal), Err)
+        batch.failed.take().map_or(Ok(rejection), Err)
     }
 
     /// Commits a `SWAPDB`: swaps the databases in this group, and records the slots that each
@@ -282,54 +300,56 @@ impl<S: Store> Machine<S> {
         decision: Decision,
         budget: Option<Budget>,
     ) -> Result<Reply, MachineError> {
-        let Decision { id, home, own, held, .. } = decision;
+        let Decision { id, home: coordinator, own, held, .. } = decision;
         let oversized = self.oversized(&own, &[], budget)?;
-        let mut state = self.batch();
+        let mut batch = self.batch();
         let mut reply = Reply::Ok;
         if let Some(databases) = own.first().and_then(|key| exchanged_by(key)) {
-            let share = Share::of(&state, databases);
+            let share = Share::of(&batch, databases);
             let others = held.iter().filter_map(|(_, share)| share.as_ref());
             let others = others.map(Share::read).collect::<Result<Vec<_>, _>>()?;
             match swap_db::refusal(others.iter().chain([&share])).or(oversized) {
-                Some(refusal) => reply = refusal,
-                None => share.exchange(&mut state, databases),
+                Some(rejection) => reply = rejection,
+                None => share.exchange(&mut batch, databases),
             }
         }
-        state.failed.take().map_or(Ok(()), Err)?;
-        let is_done = reply == Reply::Ok;
-        let keys = held.into_iter().map(|(key, share)| (key, is_done.then_some(share))).collect();
-        self.txns.decide(id, Decided { home, keys, record: None }, &mut self.overlay);
+        batch.failed.take().map_or(Ok(()), Err)?;
+        let is_committed = reply == Reply::Ok;
+        let keys =
+            held.into_iter().map(|(key, share)| (key, is_committed.then_some(share))).collect();
+        self.txns.decide(id, Decided { home: coordinator, keys, record: None }, &mut self.overlay);
         Ok(reply)
     }
 
     /// Deduplicates a native client's write. Returns its recorded reply, an error if it must not
     /// run or its outcome is unknown, or `None` if it is new.
-    fn recorded_reply(&mut self, stamp: &RequestId) -> Result<Option<Reply>, MachineError> {
-        let &RequestId { client, seq, deadline, slot, digest, .. } = stamp;
+    fn recorded_reply(&mut self, request_id: &RequestId) -> Result<Option<Reply>, MachineError> {
+        let &RequestId { client, seq, deadline, slot, digest, .. } = request_id;
         let now = self.tables.log_time;
         if injected(InjectedBug::StampUncompared) {
             return Ok(None);
         }
-        let known = self.tables.clients.of(client);
-        if let Some(record) = known.record(seq, slot, now) {
+        let session = self.tables.clients.of(client);
+        if let Some(record) = session.record(seq, slot, now) {
             if record.digest != digest {
                 return Ok(Some(Reply::Error(Bytes::from_static(NUMBER_REUSED))));
             }
-            let kept = record.reply.clone();
-            return self.recall(&kept, (client, seq, slot)).map(Some);
+            let recorded = record.reply.clone();
+            return self.recall(&recorded, (client, seq, slot)).map(Some);
         }
-        let is_over = seq < known.low(now) || now > deadline || known.is_full(now);
-        Ok(is_over.then(|| Reply::Error(Bytes::from_static(REQUEST_EXPIRED))))
+        let is_expired = seq < session.low(now) || now > deadline || session.is_full(now);
+        Ok(is_expired.then(|| Reply::Error(Bytes::from_static(REQUEST_EXPIRED))))
     }
 
-    fn keep_record(&mut self, stamp: &RequestId, reply: &Reply) {
-        let &RequestId { client, seq, low, deadline, slot, digest } = stamp;
+    fn keep_record(&mut self, request_id: &RequestId, reply: &Reply) {
+        let &RequestId { client, seq, low, deadline, slot, digest } = request_id;
         let (now, overlay) = (self.tables.log_time, &mut self.overlay);
-        let known = self.tables.clients.of(client);
-        let rose = known.raise_low(low, now, |record| free_reply(client, record, overlay));
+        let session = self.tables.clients.of(client);
+        let low_advanced =
+            session.raise_low(low, now, |record| free_reply(client, record, overlay));
         self.complete(
             client,
-            rose.then_some(low),
+            low_advanced.then_some(low),
             Completed { seq, slot, deadline, digest, reply },
             now,
         );
@@ -344,19 +364,22 @@ impl<S: Store> Machine<S> {
         deadline: LogTime,
     ) -> Result<Reply, MachineError> {
         let (now, TxnId { client, seq }) = (self.tables.log_time, id);
-        let known = self.tables.clients.of(client);
-        let may_come = seq >= known.low(now) && now <= deadline;
-        let is_kept = Reply::Integer(self.txns.is_decided(id).into());
-        match known.record(seq, slot, now).map(|record| (record.digest, record.reply.clone())) {
+        let session = self.tables.clients.of(client);
+        let may_commit = seq >= session.low(now) && now <= deadline;
+        let has_commit_record = Reply::Integer(self.txns.is_decided(id).into());
+        match session.record(seq, slot, now).map(|record| (record.digest, record.reply.clone())) {
             Some((ABORT_DIGEST, _)) => {}
-            Some((_, kept)) => {
-                return Ok(Reply::Array(vec![is_kept, self.recall(&kept, (client, seq, slot))?]));
+            Some((_, recorded)) => {
+                return Ok(Reply::Array(vec![
+                    has_commit_record,
+                    self.recall(&recorded, (client, seq, slot))?,
+                ]));
             }
-            None if self.txns.is_decided(id) => return Ok(Reply::Array(vec![is_kept])),
-            None if may_come && !injected(InjectedBug::WithdrawnWithoutTrace) => {
+            None if self.txns.is_decided(id) => return Ok(Reply::Array(vec![has_commit_record])),
+            None if may_commit && !injected(InjectedBug::WithdrawnWithoutTrace) => {
                 let digest = ABORT_DIGEST;
-                let done = Completed { seq, slot, deadline, digest, reply: &Reply::Nil };
-                self.complete(client, None, done, now);
+                let completed = Completed { seq, slot, deadline, digest, reply: &Reply::Nil };
+                self.complete(client, None, completed, now);
             }
             None => {}
         }

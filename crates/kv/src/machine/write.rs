@@ -67,28 +67,28 @@ impl<S: Store> Machine<S> {
             id = ClientId { connection: 0, ..id };
         }
         let digest = hash64(0, &request.command);
-        let (refusal, rose) = self.admit(id, &request, digest, false)?;
-        if let Some(verdict) = refusal {
+        let (rejection, raised_low) = self.admit(id, &request, digest, false)?;
+        if let Some(verdict) = rejection {
             // A retried pipeline recalls all its replies, which must not pile up in one batch.
             if let Verdict::Done(reply) = &verdict {
                 self.effort = self.effort.saturating_add(weight(reply));
             }
-            if rose {
+            if raised_low {
                 self.delta_log.low(id, request.low, now);
             }
             return Ok(verdict);
         }
 
         let write = decode_command(index, &request.command)?;
-        let mut rose = rose.then_some(request.low);
-        if let (Write::Steward { .. }, Some(low)) = (&write, rose) {
+        let mut raised_low = raised_low.then_some(request.low);
+        if let (Write::Steward { .. }, Some(low)) = (&write, raised_low) {
             // The ownership component may advance log time, and merge marks and records of the same
             // client. Log the mark first, so that recovery replays these changes in the same order
             // and at the same times.
             self.delta_log.low(id, low, now);
-            rose = None;
+            raised_low = None;
         }
-        self.progress.raised_low = rose.map(|low| (id, low));
+        self.progress.raised_low = raised_low.map(|low| (id, low));
         self.watched_keys.by = Some(id);
         let reply = self.execute(write, budget);
         self.watched_keys.by = None;
@@ -99,7 +99,12 @@ impl<S: Store> Machine<S> {
             return Ok(Verdict::Done(reply));
         }
         now = self.tables.log_time;
-        self.complete(id, rose, Completed { seq, slot, deadline, digest, reply: &reply }, now);
+        self.complete(
+            id,
+            raised_low,
+            Completed { seq, slot, deadline, digest, reply: &reply },
+            now,
+        );
         Ok(Verdict::Done(reply))
     }
 
@@ -118,15 +123,15 @@ impl<S: Store> Machine<S> {
         let &WriteRequest { seq, slot, deadline, low, after, .. } = request;
         let overlay = &mut self.overlay;
         let client = self.tables.clients.of(id);
-        let rose = client.raise_low(low, now, |record| free_reply(id, record, overlay));
+        let low_advanced = client.raise_low(low, now, |record| free_reply(id, record, overlay));
         let low = client.low(now);
 
-        let refusal = if let Some(record) = client.record(seq, slot, now) {
+        let rejection = if let Some(record) = client.record(seq, slot, now) {
             if record.digest != digest {
                 Some(Verdict::DigestMismatch)
             } else {
-                let kept = record.reply.clone();
-                Some(Verdict::Done(self.recall(&kept, (id, seq, slot))?))
+                let recorded = record.reply.clone();
+                Some(Verdict::Done(self.recall(&recorded, (id, seq, slot))?))
             }
         } else if seq < low
             || now > deadline
@@ -142,28 +147,28 @@ impl<S: Store> Machine<S> {
         } else {
             None
         };
-        Ok((refusal, rose))
+        Ok((rejection, low_advanced))
     }
 
     /// Stores the completion record of an executed write.
     pub(super) fn complete(
         &mut self,
         id: ClientId,
-        rose: Option<Seq>,
-        done: Completed<'_>,
+        raised_low: Option<Seq>,
+        completed: Completed<'_>,
         now: LogTime,
     ) {
-        let Completed { seq, slot, deadline, digest, reply } = done;
-        let kept = RecordedReply::of(reply, &mut self.scratch);
-        if matches!(kept, RecordedReply::Row(_)) {
+        let Completed { seq, slot, deadline, digest, reply } = completed;
+        let recorded = RecordedReply::of(reply, &mut self.scratch);
+        if matches!(recorded, RecordedReply::Row(_)) {
             let row = match self.scratch.len() {
                 ..SCRATCH_BYTES_MAX => Bytes::copy_from_slice(&self.scratch),
                 _ => std::mem::take(&mut self.scratch).into(),
             };
             self.overlay.put(layout::reply(id, seq, slot), row);
         }
-        let record = Record { seq, deadline, digest, reply: kept, slot };
-        self.delta_log.write(id, rose, &record, now);
+        let record = Record { seq, deadline, digest, reply: recorded, slot };
+        self.delta_log.write(id, raised_low, &record, now);
         let has_row = record.has_reply_row();
         let replaced = self.tables.clients.of(id).complete(record);
         if let Some(dead) = replaced.filter(|_| !has_row) {
@@ -172,8 +177,8 @@ impl<S: Store> Machine<S> {
     }
 
     fn execute(&mut self, write: Write, budget: Option<Budget>) -> Result<Reply, MachineError> {
-        if let Some(refusal) = refusal_at_apply(&write, self.level) {
-            return Ok(refusal);
+        if let Some(rejection) = refusal_at_apply(&write, self.level) {
+            return Ok(rejection);
         }
         if let Write::Steward { call } = &write {
             return self.call_ownership(self.applying, call);
@@ -181,7 +186,7 @@ impl<S: Store> Machine<S> {
         if let Write::Joint { step } = write {
             return self.txn_step(*step, self.tables.log_time, budget);
         }
-        let leaves_litter = write.leaves_litter();
+        let creates_garbage = write.leaves_litter();
         let reply = match (write, budget) {
             (Write::Exec { watched, commands }, None) => {
                 self.exec_unbudgeted(watched, &commands)?
@@ -191,7 +196,7 @@ impl<S: Store> Machine<S> {
                 reply.unwrap_or_else(std::convert::identity)
             }
         };
-        if leaves_litter {
+        if creates_garbage {
             self.garbage.note_flush(&self.tables);
         }
         Ok(reply)
@@ -200,10 +205,10 @@ impl<S: Store> Machine<S> {
     /// Loads the reply of a completion record.
     pub(super) fn recall(
         &self,
-        kept: &RecordedReply,
+        recorded: &RecordedReply,
         (client, seq, slot): (ClientId, Seq, Slot),
     ) -> Result<Reply, MachineError> {
-        let bytes = match kept {
+        let bytes = match recorded {
             RecordedReply::Ok => return Ok(Reply::Ok),
             RecordedReply::Nil => return Ok(Reply::Nil),
             RecordedReply::Integer(number) => return Ok(Reply::Integer(*number)),
@@ -233,18 +238,18 @@ fn decode_command(index: Index, command: &Bytes) -> Result<Write, MachineError> 
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
 
 /// Returns the error for a logged write with a key that no replica may store.
-fn refusal_at_apply(write: &Write, level: ClusterVersion) -> Option<Reply> {
+fn refusal_at_apply(write: &Write, cluster_version: ClusterVersion) -> Option<Reply> {
     // Earlier versions counted the prefix, and their logs must replay with the same effects.
-    let is_legacy = level < ClusterVersion::THIRD;
+    let is_legacy = cluster_version < ClusterVersion::THIRD;
     let bytes_max = if is_legacy { KEY_BYTES_MAX } else { STORED_KEY_BYTES_MAX };
-    let (mut longest, mut is_of_page) = (0, false);
+    let (mut longest, mut is_page_key) = (0, false);
     write.each_key(&mut |key| {
         longest = longest.max(if is_legacy { key.len() } else { split_key(key).1.len() });
-        is_of_page |= PageKey::is_one(key);
+        is_page_key |= PageKey::is_one(key);
     });
     if longest > bytes_max {
         let line = format!("ERR a key of {longest} bytes is longer than {KEY_BYTES_MAX}");
         return Some(Reply::Error(line.into()));
     }
-    is_of_page.then_some(RESERVED)
+    is_page_key.then_some(RESERVED)
 }

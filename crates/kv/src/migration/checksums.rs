@@ -13,16 +13,16 @@ const SLOT: u64 = 17;
 const RECORD: u64 = 18;
 
 /// Adds a slot's counters to the checksums.
-pub(super) fn add_counters(sums: &mut SlotSums, slot: Slot, state: &SlotState) {
+pub(super) fn add_counters(checksums: &mut SlotSums, slot: Slot, state: &SlotState) {
     let counters = SlotState { incarnation: 0, litter: false, ..*state };
     let mut bytes = Vec::new();
     counters.encode(slot, &mut bytes);
-    sums.rows = sums.rows.wrapping_add(hash128(SLOT, &bytes));
+    checksums.rows = checksums.rows.wrapping_add(hash128(SLOT, &bytes));
 }
 
 /// Adds the pinned or staged completion records and low-water marks of `slots` to the checksums.
 pub(super) fn add_pinned(
-    sums: &mut SlotSums,
+    checksums: &mut SlotSums,
     rows: &impl Rows,
     slots: &[Slot],
     incarnation: impl Fn(Slot) -> Option<u64>,
@@ -30,28 +30,29 @@ pub(super) fn add_pinned(
     each_pinned(rows, slots, incarnation, |key, row| {
         // Hash the table and slot, but not the incarnation, which differs between source and
         // target.
-        let place = key.get(..3).unwrap_or_default();
+        let prefix = key.get(..3).unwrap_or_default();
         let name = key.get(layout::PINNED_PREFIX..).unwrap_or_default();
-        sums.records = sums.records.wrapping_add(hash128_of(RECORD, &[place, name, row]));
+        checksums.records =
+            checksums.records.wrapping_add(hash128_of(RECORD, &[prefix, name, row]));
         Ok(())
     })
 }
 
-/// Calls `each` with every low-water mark, then every completion record, that is pinned or staged
+/// Calls `visit` with every low-water mark, then every completion record, that is pinned or staged
 /// under the given incarnation of one of `slots`. Scans all slots together, since there are many
 /// and most have no such rows.
 pub(super) fn each_pinned(
     rows: &impl Rows,
     slots: &[Slot],
     incarnation: impl Fn(Slot) -> Option<u64>,
-    mut each: impl FnMut(&bytes::Bytes, &bytes::Bytes) -> Result<(), MachineError>,
+    mut visit: impl FnMut(&bytes::Bytes, &bytes::Bytes) -> Result<(), MachineError>,
 ) -> Result<(), MachineError> {
     let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else { return Ok(()) };
     for (from, to) in layout::pinned_among(first, last) {
         each_row(rows, from, &to, |key, row| {
-            let (slot, found) = layout::read_pinned_place(key)?;
-            match slots.binary_search(&slot).is_ok() && incarnation(slot) == Some(found) {
-                true => each(key, row),
+            let (slot, row_incarnation) = layout::read_pinned_place(key)?;
+            match slots.binary_search(&slot).is_ok() && incarnation(slot) == Some(row_incarnation) {
+                true => visit(key, row),
                 false => Ok(()),
             }
         })?;
@@ -59,18 +60,18 @@ pub(super) fn each_pinned(
     Ok(())
 }
 
-/// Calls `each` with every dirty-key row and flush marker of `slots`.
+/// Calls `visit` with every dirty-key row and flush marker of `slots`.
 pub(super) fn each_changed(
     rows: &impl Rows,
     slots: &[Slot],
-    mut each: impl FnMut(Slot, &bytes::Bytes, &bytes::Bytes) -> Result<(), MachineError>,
+    mut visit: impl FnMut(Slot, &bytes::Bytes, &bytes::Bytes) -> Result<(), MachineError>,
 ) -> Result<(), MachineError> {
     let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else { return Ok(()) };
     for (from, to) in layout::changed_among(first, last) {
         each_row(rows, from, &to, |key, row| {
             let slot = layout::read_changed_slot(key)?;
             match slots.binary_search(&slot).is_ok() {
-                true => each(slot, key, row),
+                true => visit(slot, key, row),
                 false => Ok(()),
             }
         })?;

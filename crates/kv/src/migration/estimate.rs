@@ -30,29 +30,29 @@ pub enum SizeEstimate {
 }
 
 impl<S: Store> Machine<S> {
-    /// Scans about `piece_bytes` more of the rows of `slots`, to determine whether they exceed
-    /// `most` bytes including keys. Empty slots count as 0.
+    /// Scans about `step_bytes` more of the rows of `slots`, to determine whether they exceed
+    /// `bytes_max` bytes including keys. Empty slots count as 0.
     ///
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn weigh(
         &self,
         slots: &[Slot],
-        weighing: &mut SizeEstimator,
-        most: u64,
-        piece_bytes: usize,
+        estimator: &mut SizeEstimator,
+        bytes_max: u64,
+        step_bytes: usize,
     ) -> Result<SizeEstimate, MachineError> {
-        let (mut bytes, mut heavy) = (weighing.bytes, None);
-        let place = self.walk(slots, weighing.place.as_deref(), piece_bytes, |row| {
+        let (mut bytes, mut fitting_slots) = (estimator.bytes, None);
+        let cursor = self.walk(slots, estimator.place.as_deref(), step_bytes, |row| {
             bytes += (row.place.len() + row.row.weight()) as u64;
-            if bytes > most && heavy.is_none() {
-                heavy = Some(slots.partition_point(|slot| *slot < row.slot).max(1));
+            if bytes > bytes_max && fitting_slots.is_none() {
+                fitting_slots = Some(slots.partition_point(|slot| *slot < row.slot).max(1));
             }
             Ok(())
         })?;
-        let is_last = place.is_none();
-        *weighing = SizeEstimator { bytes, place };
-        Ok(match heavy {
+        let is_last = cursor.is_none();
+        *estimator = SizeEstimator { bytes, place: cursor };
+        Ok(match fitting_slots {
             Some(first) if first < slots.len() => SizeEstimate::Heavy { first },
             None if !is_last => SizeEstimate::GoesOn,
             // A single slot is never split.

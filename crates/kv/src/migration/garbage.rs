@@ -22,7 +22,7 @@ impl<S: Store> Machine<S> {
     pub fn dead_rows(&self) -> Result<u64, MachineError> {
         let rows = Stored(self.store());
         let mut dead = 0;
-        let (mut lives, mut pages) = (BTreeSet::new(), BTreeMap::new());
+        let (mut live_generations, mut pages) = (BTreeSet::new(), BTreeMap::new());
         let first = layout::data_before(kontiki_types::Slot::default(), 0).0;
         each_row(&rows, first, &layout::data_end(), |key, row| {
             let (slot, incarnation, key) = layout::read_data_key(key)?;
@@ -34,14 +34,16 @@ impl<S: Store> Machine<S> {
             } else if let Some(page) = PageKey::read(&key) {
                 *pages.entry((slot, page.life)).or_default() += 1;
             } else if let Some(home) = layout::read_header(row)?.home {
-                lives.insert((slot, home.life));
-                let of = (slot, incarnation);
-                dead += u64::from(unfold(&rows, of, &row.clone().into(), |_| None).is_err());
+                live_generations.insert((slot, home.life));
+                let slot_incarnation = (slot, incarnation);
+                dead += u64::from(
+                    unfold(&rows, slot_incarnation, &row.clone().into(), |_| None).is_err(),
+                );
             }
             Ok(())
         })?;
-        let of_nobody = pages.iter().filter(|(life, _)| !lives.contains(life));
-        dead += of_nobody.map(|(_, pages)| pages).sum::<u64>();
+        let orphans = pages.iter().filter(|(generation, _)| !live_generations.contains(generation));
+        dead += orphans.map(|(_, pages)| pages).sum::<u64>();
         let (from, to) = layout::moving();
         each_row(&rows, from, &to, |_, _| {
             dead += 1;

@@ -71,10 +71,10 @@ impl Item<'_> {
     }
 }
 
-/// Decodes a chunk, and calls `each` with every item.
+/// Decodes a chunk, and calls `visit` with every item.
 pub(super) fn each_item<'a>(
     payload: &'a [u8],
-    mut each: impl FnMut(Item<'a>) -> Result<(), BadBytes>,
+    mut visit: impl FnMut(Item<'a>) -> Result<(), BadBytes>,
 ) -> Result<(), BadBytes> {
     let mut cursor = Cursor::new(payload);
     if cursor.is_empty() {
@@ -82,7 +82,7 @@ pub(super) fn each_item<'a>(
     }
     read_level("migration chunk", cursor.u8()?)?;
     while !cursor.is_empty() {
-        each(match cursor.u8()? {
+        visit(match cursor.u8()? {
             ROW => {
                 let (key, row) = (cursor.blob()?, cursor.blob()?);
                 read_header(row)?;
@@ -137,8 +137,8 @@ pub(super) fn read_record<'a>(
 ) -> Result<(Record, Option<&'a [u8]>), BadBytes> {
     let record = Record::decode(cursor)?;
     let reply = if record.has_reply_row() { Some(cursor.blob()?) } else { None };
-    let kept = reply.map(crate::sessions::RecordedReply::of_encoded);
-    if kept.is_some_and(|kept| kept != record.reply) {
+    let recorded = reply.map(crate::sessions::RecordedReply::of_encoded);
+    if recorded.is_some_and(|recorded| recorded != record.reply) {
         return Err(BadBytes::new("reply does not match its completion record"));
     }
     Ok((record, reply))

@@ -21,9 +21,9 @@ impl<S: Store> Machine<S> {
         }
         // Take the cache out, so that an error discards it.
         let mut export_cache = core::mem::take(self.export_cache_mut());
-        let is_counted = self.count_on(slots, &mut export_cache, bytes_max)?;
+        let is_complete = self.count_on(slots, &mut export_cache, bytes_max)?;
         *self.export_cache_mut() = export_cache;
-        Ok(is_counted)
+        Ok(is_complete)
     }
 
     /// Adds the modified rows to the checksums, then continues the scan.
@@ -34,68 +34,71 @@ impl<S: Store> Machine<S> {
         bytes_max: usize,
     ) -> Result<bool, MachineError> {
         let applied = self.applied().index;
-        let mut open = Vec::new();
+        let mut incomplete = Vec::new();
         for &slot in slots {
-            let tally = export_cache.0.entry(slot).or_insert_with(|| CachedSlot::new(applied));
+            let cached = export_cache.0.entry(slot).or_insert_with(|| CachedSlot::new(applied));
             let incarnation = self.tables().slots.get(slot).incarnation;
-            while let Some(key) = tally.changed.pop_first() {
+            while let Some(key) = cached.changed.pop_first() {
                 let row_key = layout::data(ScanPosition::of(&key), incarnation, &key);
                 if let Some(row) = self.store().get(&row_key)? {
-                    tally.add(&key, &row.into_bytes());
+                    cached.add(&key, &row.into_bytes());
                 }
             }
-            if tally.walked != ScanProgress::Through {
-                open.push(slot);
+            if cached.walked != ScanProgress::Through {
+                incomplete.push(slot);
             }
         }
-        let Some(first) = open.first().and_then(|first| export_cache.0.get(first)) else {
+        let Some(first) = incomplete.first().and_then(|first| export_cache.0.get(first)) else {
             return Ok(true);
         };
-        let place = match &first.walked {
-            ScanProgress::To(place) => Some(place.clone()).filter(|place| !place.is_empty()),
+        let cursor = match &first.walked {
+            ScanProgress::To(cursor) => Some(cursor.clone()).filter(|cursor| !cursor.is_empty()),
             ScanProgress::Through => None,
         };
-        let place = self.walk(&open, place.as_deref(), bytes_max, |row| {
+        let cursor = self.walk(&incomplete, cursor.as_deref(), bytes_max, |row| {
             // If a slot's scan was restarted, later slots may already be checksummed.
             match export_cache.0.get_mut(&row.slot) {
-                Some(tally) if !tally.has_passed(&row.place) => {
-                    tally.add(&row.key, &row.row.to_bytes())
+                Some(cached) if !cached.has_passed(&row.place) => {
+                    cached.add(&row.key, &row.row.to_bytes())
                 }
                 _ => {}
             }
             Ok(())
         })?;
-        let upto = place.as_deref().and_then(layout::data_slot);
-        for slot in open.iter().take_while(|slot| upto.is_none_or(|upto| **slot <= upto)) {
-            let Some(tally) = export_cache.0.get_mut(slot) else { continue };
-            let walked = match &place {
-                Some(place) if Some(*slot) == upto => ScanProgress::To(place.to_vec()),
+        let cursor_slot = cursor.as_deref().and_then(layout::data_slot);
+        for slot in incomplete
+            .iter()
+            .take_while(|slot| cursor_slot.is_none_or(|cursor_slot| **slot <= cursor_slot))
+        {
+            let Some(cached) = export_cache.0.get_mut(slot) else { continue };
+            let progress = match &cursor {
+                Some(cursor) if Some(*slot) == cursor_slot => ScanProgress::To(cursor.to_vec()),
                 _ => ScanProgress::Through,
             };
-            if tally.walked < walked {
-                tally.walked = walked;
+            if cached.walked < progress {
+                cached.walked = progress;
             }
         }
-        Ok(place.is_none())
+        Ok(cursor.is_none())
     }
 
     /// Returns the checksum of a slot's data rows, if its scan is complete.
     pub(super) fn tallied(&self, slot: Slot) -> Result<Option<SlotSums>, MachineError> {
         let export_cache = self.export_cache();
-        let Some(tally) =
-            export_cache.0.get(&slot).filter(|one| one.walked == ScanProgress::Through)
+        let Some(cached) =
+            export_cache.0.get(&slot).filter(|entry| entry.walked == ScanProgress::Through)
         else {
             return Ok(None);
         };
         let incarnation = self.tables().slots.get(slot).incarnation;
-        let mut sums = SlotSums { keys: tally.keys, rows: tally.rows, records: 0 };
-        for key in &tally.changed {
+        let mut checksums = SlotSums { keys: cached.keys, rows: cached.rows, records: 0 };
+        for key in &cached.changed {
             let row_key = layout::data(ScanPosition::of(key), incarnation, key);
             if let Some(row) = self.store().get(&row_key)? {
-                sums.keys += u64::from(!PageKey::is_one(key));
-                sums.rows = sums.rows.wrapping_add(of_row(key, &row.into_bytes()));
+                checksums.keys += u64::from(!PageKey::is_one(key));
+                checksums.rows = checksums.rows.wrapping_add(of_row(key, &row.into_bytes()));
             }
         }
-        Ok(Some(sums))
+        Ok(Some(checksums))
     }
 }

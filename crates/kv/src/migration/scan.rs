@@ -16,29 +16,31 @@ use crate::{Machine, MachineError};
 const READ_BYTES: usize = 4 << 10;
 
 impl<S: Store> Machine<S> {
-    /// Calls `each` with the rows of `slots` after the row key `place`, or from the start. Stops
+    /// Calls `visit` with the rows of `slots` after the row key `cursor`, or from the start. Stops
     /// after about `bytes_max` bytes, and at least one row. Returns the last row key if more rows
     /// may follow.
     pub(super) fn walk(
         &self,
         slots: &[Slot],
-        place: Option<&[u8]>,
+        cursor: Option<&[u8]>,
         bytes_max: usize,
-        mut each: impl FnMut(&LiveRow) -> Result<(), MachineError>,
+        mut visit: impl FnMut(&LiveRow) -> Result<(), MachineError>,
     ) -> Result<Option<Bytes>, MachineError> {
-        let known = &self.tables().slots;
+        let slot_table = &self.tables().slots;
         let (mut last, mut rows, mut bytes) = (None, 0, 0_usize);
-        for run in slots.chunk_by(|one, next| one.get() + 1 == next.get()) {
+        for run in slots.chunk_by(|slot, next| slot.get() + 1 == next.get()) {
             let (Some(&first), Some(&end)) = (run.first(), run.last()) else { continue };
-            let mut live = LiveRows::among((first, end), place, known);
+            let mut live = LiveRows::among((first, end), cursor, slot_table);
             loop {
                 // Estimate how many more rows fit, from the average size so far.
-                let left = bytes_max.saturating_sub(bytes).saturating_mul(rows);
-                let limit = left.checked_div(bytes).map_or(CHUNK, |left| left + 1);
-                let Some(chunk) = live.chunk(&Stored(self.store()), known, limit)? else { break };
+                let remaining = bytes_max.saturating_sub(bytes).saturating_mul(rows);
+                let limit = remaining.checked_div(bytes).map_or(CHUNK, |remaining| remaining + 1);
+                let Some(chunk) = live.chunk(&Stored(self.store()), slot_table, limit)? else {
+                    break;
+                };
                 let cost = if chunk.len() < CHUNK / 8 { READ_BYTES } else { 0 };
                 for row in chunk {
-                    each(&row)?;
+                    visit(&row)?;
                     rows += 1;
                     bytes += row.place.len() + row.row.weight();
                     last = Some(row.place);

@@ -37,8 +37,8 @@ impl<S: Store> Machine<S> {
         bytes_max: usize,
     ) -> Result<SlotPiece, MachineError> {
         let mut out = Vec::with_capacity(bytes_max + bytes_max / 8);
-        let place = Some(&from[..]).filter(|place| !place.is_empty());
-        let next = self.walk(slots, place, bytes_max, |row| {
+        let cursor = Some(&from[..]).filter(|cursor| !cursor.is_empty());
+        let next = self.walk(slots, cursor, bytes_max, |row| {
             Item::Row { key: &row.key, row: &row.row.to_bytes() }.put(&mut out);
             Ok(())
         })?;
@@ -63,18 +63,18 @@ impl<S: Store> Machine<S> {
         let mut changes: Vec<(Index, Slot, Option<Bytes>)> = Vec::new();
         // Use the cached dirty keys where possible, and scan the dirty-key table for the other
         // slots.
-        let mut unknown = Vec::new();
+        let mut uncached = Vec::new();
         for slot in slots {
-            let Some(known) = self.export_cache().changes(*slot, after) else {
-                unknown.push(*slot);
+            let Some(cached) = self.export_cache().changes(*slot, after) else {
+                uncached.push(*slot);
                 continue;
             };
             // Keep only the last change of each key.
             let mut last = BTreeMap::new();
-            last.extend(known.map(|(index, key)| (key.clone(), *index)));
+            last.extend(cached.map(|(index, key)| (key.clone(), *index)));
             changes.extend(last.into_iter().map(|(key, index)| (index, *slot, key)));
         }
-        each_changed(&Stored(self.store()), &unknown, |slot, key, row| {
+        each_changed(&Stored(self.store()), &uncached, |slot, key, row| {
             let index = Index(Cursor::new(row).u64()?);
             if index > after {
                 let is_key = key.first() == Some(&layout::CHANGED);
@@ -86,17 +86,20 @@ impl<S: Store> Machine<S> {
         changes.sort();
         let mut out = Vec::new();
         let (mut upto, mut taken) = (self.applied().index, changes.len());
-        let (mut begun, mut begins) = (Index(0), 0);
-        for (at, (index, slot, key)) in changes.iter().enumerate() {
-            let before = at.checked_sub(1).and_then(|at| changes.get(at)).map(|(index, ..)| *index);
+        let (mut entry_index, mut entry_offset) = (Index(0), 0);
+        for (position, (index, slot, key)) in changes.iter().enumerate() {
+            let previous = position
+                .checked_sub(1)
+                .and_then(|position| changes.get(position))
+                .map(|(index, ..)| *index);
             // End a chunk only between entries, so that `upto` is exact.
-            if out.len() >= bytes_max && before.is_some_and(|before| before < *index) {
-                (upto, taken) = (before.unwrap_or(after), at);
+            if out.len() >= bytes_max && previous.is_some_and(|previous| previous < *index) {
+                (upto, taken) = (previous.unwrap_or(after), position);
                 break;
             }
-            if *index > begun {
-                (begun, begins) = (*index, out.len());
-            } else if out.len() - begins > TOGETHER_MAX {
+            if *index > entry_index {
+                (entry_index, entry_offset) = (*index, out.len());
+            } else if out.len() - entry_offset > TOGETHER_MAX {
                 let payload = Bytes::new();
                 return Ok(SlotChanges {
                     payload,
@@ -147,16 +150,16 @@ impl<S: Store> Machine<S> {
         let ranges = layout::pinned_among(first, last).into_iter();
         self.piece(out, ranges, from, bytes_max, |key, row, out| {
             let (slot, incarnation) = layout::read_pinned_place(key)?;
-            let is_meant = slots.binary_search(&slot).is_ok()
+            let is_exported = slots.binary_search(&slot).is_ok()
                 && self.tables().slots.get(slot).incarnation == incarnation;
-            if is_meant { put_pinned(key, row, out) } else { Ok(()) }
+            if is_exported { put_pinned(key, row, out) } else { Ok(()) }
         })
     }
 
     /// Turns encoded items into a chunk, by filling in the group's cluster version.
     fn payload(&self, mut items: Vec<u8>) -> Bytes {
-        if let Some(level) = items.first_mut() {
-            *level = self.level().get();
+        if let Some(cluster_version) = items.first_mut() {
+            *cluster_version = self.level().get();
         }
         items.into()
     }
@@ -171,18 +174,18 @@ impl<S: Store> Machine<S> {
         put: impl Fn(&Bytes, &[u8], &mut Vec<u8>) -> Result<(), BadBytes>,
     ) -> Result<SlotPiece, MachineError> {
         for (first, end) in ranges {
-            let mut place = if from.is_empty() { first } else { first.max(layout::behind(from)) };
-            while place < end {
-                let found = Stored(self.store()).range(&place, &end, ROWS)?;
-                for (key, row) in &found {
+            let mut cursor = if from.is_empty() { first } else { first.max(layout::behind(from)) };
+            while cursor < end {
+                let chunk = Stored(self.store()).range(&cursor, &end, ROWS)?;
+                for (key, row) in &chunk {
                     put(key, &row.to_bytes(), &mut out)?;
                     if out.len() >= bytes_max {
                         let next = Some(key.clone());
                         return Ok(SlotPiece { payload: self.payload(out), next });
                     }
                 }
-                match found.last() {
-                    Some((last, _)) if found.len() == ROWS => place = layout::behind(last),
+                match chunk.last() {
+                    Some((last, _)) if chunk.len() == ROWS => cursor = layout::behind(last),
                     _ => break,
                 }
             }
@@ -196,25 +199,25 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn live_sums(&self, slots: &[Slot]) -> Result<SlotSums, MachineError> {
-        let (mut sums, mut uncounted) = (SlotSums::default(), Vec::new());
+        let (mut checksums, mut uncounted) = (SlotSums::default(), Vec::new());
         for slot in slots {
             match self.tallied(*slot)? {
-                Some(counted) => {
-                    sums.keys += counted.keys;
-                    sums.rows = sums.rows.wrapping_add(counted.rows);
+                Some(cached) => {
+                    checksums.keys += cached.keys;
+                    checksums.rows = checksums.rows.wrapping_add(cached.rows);
                 }
                 None => uncounted.push(*slot),
             }
-            add_counters(&mut sums, *slot, self.tables().slots.get(*slot));
+            add_counters(&mut checksums, *slot, self.tables().slots.get(*slot));
         }
         self.walk(&uncounted, None, usize::MAX, |LiveRow { key, row, .. }| {
-            sums.keys += u64::from(!PageKey::is_one(key));
-            sums.rows = sums.rows.wrapping_add(of_row(key, &row.to_bytes()));
+            checksums.keys += u64::from(!PageKey::is_one(key));
+            checksums.rows = checksums.rows.wrapping_add(of_row(key, &row.to_bytes()));
             Ok(())
         })?;
-        let of = |slot| Some(self.tables().slots.get(slot).incarnation);
-        add_pinned(&mut sums, &Stored(self.store()), slots, of)?;
-        Ok(sums)
+        let incarnation_of = |slot| Some(self.tables().slots.get(slot).incarnation);
+        add_pinned(&mut checksums, &Stored(self.store()), slots, incarnation_of)?;
+        Ok(checksums)
     }
 }
 

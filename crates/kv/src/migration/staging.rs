@@ -44,8 +44,8 @@ fn staged<S: Store>(
 fn read_staged(row: &Bytes) -> Result<(Slot, Staged), BadBytes> {
     let mut cursor = Cursor::new(row);
     let (slot, state) = SlotState::decode(&mut cursor)?;
-    let sum = u128::from_be_bytes(*cursor.array()?);
-    Ok((slot, Staged { state, sum }))
+    let checksum = u128::from_be_bytes(*cursor.array()?);
+    Ok((slot, Staged { state, sum: checksum }))
 }
 
 fn put_staged<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, staged: Staged) {
@@ -56,8 +56,8 @@ fn put_staged<S: Store>(batch: &mut Batch<'_, S>, slot: Slot, staged: Staged) {
 }
 
 impl<S: Store> Batch<'_, S> {
-    fn attempt(&mut self, act: impl FnOnce(&mut Self) -> Result<(), MachineError>) {
-        let result = act(self);
+    fn attempt(&mut self, operation: impl FnOnce(&mut Self) -> Result<(), MachineError>) {
+        let result = operation(self);
         self.check(result);
     }
 
@@ -81,8 +81,8 @@ impl<S: Store> Batch<'_, S> {
     ) -> Result<(), MachineError> {
         let mut keys = Vec::new();
         let merged = Merged { store: self.store, overlay: self.overlay };
-        let of = |slot| Some(incarnation(self, slot));
-        each_pinned(&merged, slots, of, |key, _| {
+        let incarnation_of = |slot| Some(incarnation(self, slot));
+        each_pinned(&merged, slots, incarnation_of, |key, _| {
             keys.push(key.clone());
             Ok(())
         })?;
@@ -96,38 +96,38 @@ impl<S: Store> Batch<'_, S> {
         slots: &[Slot],
         incarnation: u64,
     ) -> Result<BTreeMap<Slot, Staged>, MachineError> {
-        let mut found = BTreeMap::new();
-        let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else { return Ok(found) };
+        let mut by_slot = BTreeMap::new();
+        let (Some(&first), Some(&last)) = (slots.first(), slots.last()) else { return Ok(by_slot) };
         let merged = Merged { store: self.store, overlay: self.overlay };
         let (from, to) = layout::staged_among(first, last);
         each_row(&merged, from, &to, |_, row| {
             let (slot, staged) = read_staged(row)?;
             if staged.state.incarnation == incarnation && slots.binary_search(&slot).is_ok() {
-                found.insert(slot, staged);
+                by_slot.insert(slot, staged);
             }
             Ok(())
         })?;
-        Ok(found)
+        Ok(by_slot)
     }
 
     /// Deletes a key's staged row, if any, and subtracts it from the counters and the checksum.
     fn unstage(&mut self, staged: &mut Staged, key: &[u8]) -> Result<(), MachineError> {
-        let Staged { state, sum } = staged;
-        let place = ScanPosition::of(key);
-        let row_key = layout::data(place, state.incarnation, key);
+        let Staged { state, sum: checksum } = staged;
+        let position = ScanPosition::of(key);
+        let row_key = layout::data(position, state.incarnation, key);
         let old = Merged { store: self.store, overlay: self.overlay }.get(&row_key)?;
         let Some(old) = old.map(Row::into_bytes) else { return Ok(()) };
-        if let Some(due) = read_header(&old)?.expires {
-            self.delete_due(due, place.slot(), state.incarnation, key);
+        if let Some(expiry) = read_header(&old)?.expires {
+            self.delete_due(expiry, position.slot(), state.incarnation, key);
         }
         if !PageKey::is_one(key) {
             let size = self.check(sizes::of_key(key, &old.clone().into())).unwrap_or_default();
-            self.count_size(&row_key, (place.slot(), state.incarnation), size, Ok(0));
+            self.count_size(&row_key, (position.slot(), state.incarnation), size, Ok(0));
         }
         self.overlay.delete(Bytes::copy_from_slice(&row_key));
-        self.count_key((place.slot(), state.incarnation), key, -1, 0);
+        self.count_key((position.slot(), state.incarnation), key, -1, 0);
         *state.rows_like(key) = state.rows_like(key).saturating_sub(1);
-        *sum = sum.wrapping_sub(of_row(key, &old));
+        *checksum = checksum.wrapping_sub(of_row(key, &old));
         Ok(())
     }
 
@@ -143,8 +143,8 @@ impl<S: Store> Batch<'_, S> {
             Item::Record { record, .. } => record.slot,
             Item::Low { .. } => slots.first().copied().unwrap_or_default(),
         };
-        let foreign = || BadBytes::new("migration chunk: unexpected slot");
-        slots.binary_search(&slot).map_err(|_| foreign())?;
+        let unexpected_slot = || BadBytes::new("migration chunk: unexpected slot");
+        slots.binary_search(&slot).map_err(|_| unexpected_slot())?;
         let Some(mut staged) = staged(self, slot, incarnation)? else {
             return Err(BadBytes::new("migration chunk: slot is not staged").into());
         };
@@ -154,8 +154,8 @@ impl<S: Store> Batch<'_, S> {
                 self.count_key((slot, incarnation), key, 1, 0);
                 *staged.state.rows_like(key) += 1;
                 staged.sum = staged.sum.wrapping_add(of_row(key, row));
-                if let Some(due) = read_header(row)?.expires {
-                    self.put_due(due, slot, incarnation, key);
+                if let Some(expiry) = read_header(row)?.expires {
+                    self.put_due(expiry, slot, incarnation, key);
                 }
                 let row_key = layout::data(ScanPosition::of(key), incarnation, key);
                 let row_key = Bytes::copy_from_slice(&row_key);
@@ -249,8 +249,8 @@ impl<S: Store> Batch<'_, S> {
         for (slot, Staged { state, .. }) in staged {
             // Rows of earlier incarnations become garbage.
             let before = self.tables.slots.get(slot);
-            let litter = before.litter || before.rows() > 0;
-            self.tables.slots.install(slot, SlotState { litter, ..state });
+            let has_garbage = before.litter || before.rows() > 0;
+            self.tables.slots.install(slot, SlotState { litter: has_garbage, ..state });
             self.overlay.delete(Bytes::copy_from_slice(&layout::staged(slot)));
         }
         self.merge_pinned(slots, incarnation)?;
@@ -320,7 +320,7 @@ impl<S: Store> SlotRows for Batch<'_, S> {
     fn stage(&mut self, slots: &[Slot], incarnation: u32, payload: &[u8]) -> Result<(), BadBytes> {
         each_item(payload, |item| {
             match self.stage_item(slots, stored(incarnation), item) {
-                Err(MachineError::State(bad)) => return Err(bad),
+                Err(MachineError::State(error)) => return Err(error),
                 result => {
                     self.check(result);
                 }
@@ -330,18 +330,18 @@ impl<S: Store> SlotRows for Batch<'_, S> {
     }
 
     fn staged_sums(&self, slots: &[Slot], incarnation: u32) -> SlotSums {
-        let mut sums = SlotSums::default();
+        let mut checksums = SlotSums::default();
         let merged = Merged { store: self.store, overlay: self.overlay };
         let incarnation = stored(incarnation);
         let staged = self.check(self.staged_of(slots, incarnation)).unwrap_or_default();
-        for (slot, Staged { state, sum }) in &staged {
-            sums.keys += state.keys;
-            sums.rows = sums.rows.wrapping_add(*sum);
-            add_counters(&mut sums, *slot, state);
+        for (slot, Staged { state, sum: checksum }) in &staged {
+            checksums.keys += state.keys;
+            checksums.rows = checksums.rows.wrapping_add(*checksum);
+            add_counters(&mut checksums, *slot, state);
         }
-        let of = |slot| staged.get(&slot).map(|_| incarnation);
-        self.check(add_pinned(&mut sums, &merged, slots, of));
-        sums
+        let incarnation_of = |slot| staged.get(&slot).map(|_| incarnation);
+        self.check(add_pinned(&mut checksums, &merged, slots, incarnation_of));
+        checksums
     }
 
     fn activate(&mut self, slots: &[Slot], incarnation: u32, time: LogTime) {

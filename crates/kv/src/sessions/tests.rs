@@ -16,7 +16,7 @@ fn seqs(client: &Client, now: u64) -> Vec<u64> {
 }
 
 #[test]
-fn records_stay_in_order_whatever_order_they_come_in() {
+fn records_are_sorted_by_seq() {
     let mut client = Client::default();
     for seq in [5, 3, 9, 4, 1] {
         client.complete(record(seq, 100));
@@ -28,7 +28,7 @@ fn records_stay_in_order_whatever_order_they_come_in() {
 }
 
 #[test]
-fn a_record_counts_up_to_its_deadline() {
+fn record_expires_after_deadline() {
     let mut client = Client::default();
     client.complete(record(1, 10));
     client.complete(record(2, 20));
@@ -42,7 +42,7 @@ fn a_record_counts_up_to_its_deadline() {
 }
 
 #[test]
-fn a_low_mark_frees_records_and_outlives_their_deadlines() {
+fn low_mark_frees_records_and_outlives_them() {
     let mut client = Client::default();
     for seq in 1..=3 {
         client.complete(record(seq, 100));
@@ -60,15 +60,15 @@ fn a_low_mark_frees_records_and_outlives_their_deadlines() {
 }
 
 #[test]
-fn the_first_write_needs_no_low_mark() {
+fn first_write_needs_no_low_mark() {
     let mut client = Client::default();
     assert!(!client.raise_low(Seq(1), LogTime(5), |_| ()));
     client.complete(record(1, 10));
-    assert!(client.sweep(LogTime(11), |_| ()), "one record is all that a one-write client costs");
+    assert!(client.sweep(LogTime(11), |_| ()), "a one-write client costs only one record");
 }
 
 #[test]
-fn clients_survive_their_bytes_without_what_is_dead() {
+fn session_encoding_round_trips() {
     let mut client = Client::default();
     client.raise_low(Seq(2), LogTime(1), |_| ());
     let replies = [
@@ -91,19 +91,19 @@ fn clients_survive_their_bytes_without_what_is_dead() {
 }
 
 #[test]
-fn an_idle_client_of_one_write_stays_below_200_bytes() {
+fn idle_session_is_below_200_bytes() {
     // Allow 50% overhead, as in a map whose 11-entry nodes are two-thirds full.
     let entry = size_of::<ClientId>() + size_of::<Client>();
     assert!(entry * 3 / 2 < 200, "{entry} bytes");
 }
 
 #[test]
-fn a_client_that_never_acknowledges_is_full_in_the_end() {
+fn unacknowledged_records_fill_session() {
     let mut client = Client::default();
-    let most = RECORDS_PER_CLIENT_MAX as u64;
-    for seq in 1..=most {
+    let limit = RECORDS_PER_CLIENT_MAX as u64;
+    for seq in 1..=limit {
         client.complete(record(seq, seq));
     }
     assert!(client.is_full(LogTime(1)));
-    assert!(!client.is_full(LogTime(2)), "dead ones do not count");
+    assert!(!client.is_full(LogTime(2)), "dead records do not count");
 }

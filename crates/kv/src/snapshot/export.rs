@@ -10,8 +10,8 @@ use kontiki_values::position::ScanPosition;
 use kontiki_values::{Store, StoreView};
 
 use super::{
-    CLIENT, END, FRAME_BYTES_MAX, FRAME_HEADER, HEADER, MAGIC, MOVING, ROW, SLOT, STAGED, STEWARD,
-    put_frame,
+    AUXILIARY, CLIENT, END, FRAME_BYTES_MAX, FRAME_HEADER, HEADER, MAGIC, OWNERSHIP, ROW, SLOT,
+    STAGED, put_frame,
 };
 use crate::state::delta_log::{DeltaLog, Tables};
 use crate::state::digest::StateDigest;
@@ -132,7 +132,7 @@ impl<V: StoreView> Export<V> {
         if let Some(ownership) = self.view.get(&layout::STEWARD)? {
             let ownership = ownership.into_bytes();
             self.summary.ownership(&ownership);
-            put_item(&mut self.items, STEWARD, &ownership);
+            put_item(&mut self.items, OWNERSHIP, &ownership);
         }
         for (slot, state) in tables.slots.used() {
             self.summary.slot(slot, state, &mut self.scratch);
@@ -166,7 +166,7 @@ impl<V: StoreView> Export<V> {
         let staged = layout::all_staged().1;
         each_row(&Viewed(&self.view), from, &to, |key, row| {
             self.summary.moving(key, row);
-            put_pair(&mut self.items, MOVING, key, row);
+            put_pair(&mut self.items, AUXILIARY, key, row);
             if key[..] < staged[..] {
                 let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
                 ranges.push(layout::data_of(slot, state.incarnation));

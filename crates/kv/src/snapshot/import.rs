@@ -14,7 +14,7 @@ use kontiki_values::position::ScanPosition;
 use kontiki_values::{BadBytes, Kind, Row, Store, StoreError, Value, WriteSet};
 
 use super::{
-    CLIENT, END, FRAME_HEADER, HEADER, MAGIC, MOVING, ROW, SLOT, STAGED, STEWARD, read_frame,
+    AUXILIARY, CLIENT, END, FRAME_HEADER, HEADER, MAGIC, OWNERSHIP, ROW, SLOT, STAGED, read_frame,
 };
 use crate::DatabaseKeys;
 use crate::sessions::{Client, RecordedReply};
@@ -106,23 +106,23 @@ impl<S: Store> Import<S> {
     /// Returns a [`SnapshotError`] if the snapshot is invalid or the store fails.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.bytes.extend_from_slice(bytes);
-        let mut taken = 0;
+        let mut consumed = 0;
         // Verify and unwrap the complete frames.
-        while let Some(content) = read_frame(&self.bytes[taken..], self.frames)? {
-            taken += FRAME_HEADER + content.len();
+        while let Some(content) = read_frame(&self.bytes[consumed..], self.frames)? {
+            consumed += FRAME_HEADER + content.len();
             self.items.extend_from_slice(content);
             self.frames += 1;
         }
-        self.bytes.drain(..taken);
+        self.bytes.drain(..consumed);
         // Import the complete items. An item may span frames.
         let items = core::mem::take(&mut self.items);
-        let mut taken = 0;
-        while let Some((tag, body, length)) = read_item(&items[taken..]) {
+        let mut consumed = 0;
+        while let Some((tag, body, length)) = read_item(&items[consumed..]) {
             self.take(tag, body)?;
-            taken += length;
+            consumed += length;
         }
         self.items = items;
-        self.items.drain(..taken);
+        self.items.drain(..consumed);
         Ok(())
     }
 
@@ -135,9 +135,9 @@ impl<S: Store> Import<S> {
         if !self.is_complete || !self.bytes.is_empty() || !self.items.is_empty() {
             return Err(SnapshotError::Incomplete);
         }
-        for ((slot, incarnation, database), counted) in core::mem::take(&mut self.databases) {
-            let place = layout::database_keys(slot, incarnation, database);
-            self.overlay.put(place, counted.encode());
+        for ((slot, incarnation, database), counts) in core::mem::take(&mut self.databases) {
+            let row_key = layout::database_keys(slot, incarnation, database);
+            self.overlay.put(row_key, counts.encode());
         }
         DeltaLog::write_all(&mut self.tables, &mut self.overlay);
         if injected(InjectedBug::LevelNotInSnapshot) {
@@ -156,13 +156,13 @@ impl<S: Store> Import<S> {
         let mut cursor = Cursor::new(body);
         match (tag, self.applied) {
             (HEADER, None) => self.applied = Some(self.read_header(&mut cursor)?),
-            (STEWARD, Some(_)) => {
+            (OWNERSHIP, Some(_)) => {
                 let state = cursor.rest();
                 self.summary.ownership(state);
                 let row = Bytes::copy_from_slice(state);
                 self.put(Bytes::from_static(&layout::STEWARD), row)?;
             }
-            (MOVING, Some(_)) => {
+            (AUXILIARY, Some(_)) => {
                 let (key, row) = (cursor.blob()?, cursor.rest());
                 let (from, to) = layout::apart();
                 if key < &*from || key >= &*to {
@@ -180,8 +180,8 @@ impl<S: Store> Import<S> {
                 }
                 let expires = read_header(row)?.expires;
                 self.count((slot, incarnation), &name, expires.is_some());
-                if let Some(due) = expires {
-                    self.put(layout::due(0, due.0, slot, incarnation, &name), Bytes::new())?;
+                if let Some(expiry) = expires {
+                    self.put(layout::due(0, expiry.0, slot, incarnation, &name), Bytes::new())?;
                 }
                 self.put(key, Bytes::copy_from_slice(row))?;
             }
@@ -199,9 +199,10 @@ impl<S: Store> Import<S> {
             }
             (END, Some(applied)) => {
                 let hash = u128::from_be_bytes(*cursor.array()?);
-                let found = self.summary.finish(self.level, applied, self.tables.log_time);
+                let computed = self.summary.finish(self.level, applied, self.tables.log_time);
                 let pages = self.tables.slots.used().map(|(_, state)| state.pages).sum::<u64>();
-                if hash != found || (self.rows, self.pages) != (self.tables.slots.keys(), pages) {
+                if hash != computed || (self.rows, self.pages) != (self.tables.slots.keys(), pages)
+                {
                     return Err(SnapshotError::Differs);
                 }
                 self.is_complete = true;
@@ -235,9 +236,9 @@ impl<S: Store> Import<S> {
             .filter(|record| record.has_reply_row())
             .map(|record| (layout::reply(id, record.seq, record.slot), record.reply.clone()))
             .collect();
-        for (key, kept) in rows {
+        for (key, recorded) in rows {
             let reply = cursor.blob()?;
-            if RecordedReply::of_encoded(reply) != kept {
+            if RecordedReply::of_encoded(reply) != recorded {
                 return Err(BadBytes::new("reply does not match its completion record").into());
             }
             self.put(key, Bytes::copy_from_slice(reply))?;
@@ -247,16 +248,16 @@ impl<S: Store> Import<S> {
     }
 
     fn put_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), SnapshotError> {
-        let place = ScanPosition::of(key);
-        let slot = place.slot();
+        let position = ScanPosition::of(key);
+        let slot = position.slot();
         let incarnation = self.tables.slots.get(slot).incarnation;
         let header = read_header(row)?;
         // Snapshots omit the per-database counters and the expiry index, so rebuild them.
         self.count((slot, incarnation), key, header.expires.is_some());
-        if let Some(due) = header.expires {
-            self.put(layout::due(0, due.0, slot, incarnation, key), Bytes::new())?;
+        if let Some(expiry) = header.expires {
+            self.put(layout::due(0, expiry.0, slot, incarnation, key), Bytes::new())?;
         }
-        let row_key = Bytes::copy_from_slice(&layout::data(place, incarnation, key));
+        let row_key = Bytes::copy_from_slice(&layout::data(position, incarnation, key));
         *if PageKey::is_one(key) { &mut self.pages } else { &mut self.rows } += 1;
         let mut row = Bytes::copy_from_slice(row);
         if injected(InjectedBug::PendingNotInSnapshot) && header.kind == Kind::Stream {
@@ -269,8 +270,8 @@ impl<S: Store> Import<S> {
     fn count(&mut self, (slot, incarnation): (Slot, u64), key: &[u8], expires: bool) {
         let (database, _) = split_key(key);
         if database > 0 {
-            let counted = self.databases.entry((slot, incarnation, database)).or_default();
-            counted.add(1, i64::from(expires));
+            let counts = self.databases.entry((slot, incarnation, database)).or_default();
+            counts.add(1, i64::from(expires));
         }
     }
 

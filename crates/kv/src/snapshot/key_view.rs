@@ -74,8 +74,14 @@ impl<V: StoreView> KeyView<V> {
     pub fn open(view: V, applied: LogId) -> Result<Self, MachineError> {
         let (_, mut tables) = DeltaLog::open(&Viewed(&view))?;
         tables.slots.has_databases = databases::are_there(&Viewed(&view))?;
-        let whole = Mutex::default();
-        Ok(Self { view, applied, slots: tables.slots, log_time: tables.log_time, whole })
+        let collection = Mutex::default();
+        Ok(Self {
+            view,
+            applied,
+            slots: tables.slots,
+            log_time: tables.log_time,
+            whole: collection,
+        })
     }
 
     /// Hides the slots that are not `served`, because they are migrating or owned by another group.
@@ -84,8 +90,8 @@ impl<V: StoreView> KeyView<V> {
         let used = self.slots.used().map(|(slot, _)| slot);
         let others: Vec<Slot> = used.filter(|slot| !served(*slot)).collect();
         // Their rows may still exist. Hide them behind an incarnation that no row has.
-        let gone = SlotState { incarnation: u64::MAX, ..SlotState::default() };
-        others.into_iter().for_each(|slot| self.slots.install(slot, gone));
+        let hidden = SlotState { incarnation: u64::MAX, ..SlotState::default() };
+        others.into_iter().for_each(|slot| self.slots.install(slot, hidden));
         self
     }
 
@@ -97,9 +103,9 @@ impl<V: StoreView> KeyView<V> {
     /// Returns the number of keys, regardless of prefix. Includes expired keys that are not deleted
     /// yet, and excludes system keys.
     pub fn keys(&self) -> u64 {
-        let counted = databases::count(&Viewed(&self.view), &self.slots, None);
-        let own = counted.map_or(0, |counted| counted[usize::from(SYSTEM_DATABASE)].keys);
-        self.slots.keys().saturating_sub(own)
+        let counts = databases::count(&Viewed(&self.view), &self.slots, None);
+        let system_keys = counts.map_or(0, |counts| counts[usize::from(SYSTEM_DATABASE)].keys);
+        self.slots.keys().saturating_sub(system_keys)
     }
 
     /// Splits the position range that can contain keys with `prefix` into at most `parts` parts
@@ -115,14 +121,14 @@ impl<V: StoreView> KeyView<V> {
         for slot in range() {
             let keys = weight(slot);
             while part < parts.max(1) {
-                let wanted = (u128::from(total) * u128::from(part) / u128::from(parts)) as u64;
-                let Some(within) = wanted.checked_sub(before).filter(|within| *within < keys)
+                let target = (u128::from(total) * u128::from(part) / u128::from(parts)) as u64;
+                let Some(offset) = target.checked_sub(before).filter(|offset| *offset < keys)
                 else {
                     break;
                 };
                 // Hashes are uniformly distributed within a slot.
                 let span = 1_u128 << ScanPosition::HASH_BITS;
-                let hash = (span * u128::from(within) / u128::from(keys)) as u64;
+                let hash = (span * u128::from(offset) / u128::from(keys)) as u64;
                 let cut = at_slot(slot.get()) + hash;
                 if cuts.last().is_some_and(|last| *last < cut) {
                     cuts.push(cut);
@@ -184,9 +190,9 @@ impl<V: StoreView> KeyView<V> {
             return Ok(page);
         }
         let within = after.and_then(|after| after.strip_prefix(&WITHIN)?.split_first_chunk());
-        let mut within = within.map(|(before, key)| (u64::from_be_bytes(*before), key));
+        let mut within = within.map(|(offset, key)| (u64::from_be_bytes(*offset), key));
         let after =
-            within.take_if(|(before, _)| *before == BEHIND_ALL).map(|(_, key)| key).or(after);
+            within.take_if(|(offset, _)| *offset == BEHIND_ALL).map(|(_, key)| key).or(after);
         let mut live_rows = match after {
             _ if let Some((_, key)) = within => LiveRows::at_key(key, &self.slots),
             Some(key) => LiveRows::after(key, &self.slots),
@@ -203,10 +209,10 @@ impl<V: StoreView> KeyView<V> {
                 let is_wanted =
                     key.starts_with(prefix) && (any_kind || header.kind == Kind::String);
                 if is_wanted && !header.is_due(self.log_time) {
-                    let before = within.take().filter(|(_, own)| *own == key);
-                    let before = before.map_or(0, |(before, _)| before);
-                    let (value, left) = match header.home {
-                        Some(_) => self.part(slot, &key, &row, before)?,
+                    let offset = within.take().filter(|(_, cached_key)| *cached_key == key);
+                    let offset = offset.map_or(0, |(offset, _)| offset);
+                    let (value, next_offset) = match header.home {
+                        Some(_) => self.part(slot, &key, &row, offset)?,
                         None => (row.value(header.kind).to_bytes(), None),
                     };
                     bytes += (key.len() + value.len()) as u64;
@@ -215,9 +221,16 @@ impl<V: StoreView> KeyView<V> {
                         return Ok(page);
                     }
                     let (kind, expires) = (header.kind, header.expires);
-                    page.rows.push(KeyRow { key: key.clone(), kind, value, before, expires });
-                    if let Some(left) = left {
-                        page.last = Some([&WITHIN, &left.to_be_bytes()[..], &key].concat().into());
+                    page.rows.push(KeyRow {
+                        key: key.clone(),
+                        kind,
+                        value,
+                        before: offset,
+                        expires,
+                    });
+                    if let Some(next_offset) = next_offset {
+                        page.last =
+                            Some([&WITHIN, &next_offset.to_be_bytes()[..], &key].concat().into());
                         return Ok(page);
                     }
                 }
@@ -234,31 +247,32 @@ impl<V: StoreView> KeyView<V> {
 }
 
 impl<V: StoreView> KeyView<V> {
-    /// Returns the part of a large collection that follows its first `before` elements, and the
+    /// Returns the part of a large collection that follows its first `offset` elements, and the
     /// element offset of the next part, if any.
     fn part(
         &self,
         slot: Slot,
         key: &Bytes,
         row: &Row,
-        before: u64,
+        offset: u64,
     ) -> Result<(Bytes, Option<u64>), MachineError> {
         let mut last = self.whole.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = last.take().filter(|(own, _)| own == key);
-        let whole = match known {
-            Some((_, whole)) => whole,
+        let cached = last.take().filter(|(cached_key, _)| cached_key == key);
+        let collection = match cached {
+            Some((_, collection)) => collection,
             None => {
-                let of = (slot, self.slots.get(slot).incarnation);
-                let better = unfold(&Viewed(&self.view), of, &row.alone(), |_| None)?;
-                let row = better.as_ref().unwrap_or(row);
+                let slot_incarnation = (slot, self.slots.get(slot).incarnation);
+                let decoded =
+                    unfold(&Viewed(&self.view), slot_incarnation, &row.alone(), |_| None)?;
+                let row = decoded.as_ref().unwrap_or(row);
                 row.value(row.header()?.kind)
             }
         };
-        let (form, left) = part_of(&whole, before);
-        if left.is_some() {
-            *last = Some((key.clone(), whole));
+        let (form, next_offset) = part_of(&collection, offset);
+        if next_offset.is_some() {
+            *last = Some((key.clone(), collection));
         }
-        Ok((form, left))
+        Ok((form, next_offset))
     }
 }
 

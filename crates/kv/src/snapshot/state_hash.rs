@@ -20,8 +20,8 @@ impl<S: Store> Machine<S> {
     /// # Errors
     /// Returns a [`MachineError`] if the state cannot be read.
     pub fn state_hash(&self) -> Result<u128, MachineError> {
-        let summary = self.digest_state(StateDigest::default())?;
-        Ok(summary.finish(self.level(), self.applied(), self.log_time()))
+        let digest = self.digest_state(StateDigest::default())?;
+        Ok(digest.finish(self.level(), self.applied(), self.log_time()))
     }
 
     /// Returns a human-readable diff of two logical states, with a line for each item that only one
@@ -31,30 +31,30 @@ impl<S: Store> Machine<S> {
     /// Returns a [`MachineError`] if a state cannot be read.
     pub fn differences(&self, other: &Self) -> Result<Vec<String>, MachineError> {
         let items = |machine: &Self| {
-            let summary = machine.digest_state(StateDigest::with_items())?;
-            Ok::<_, MachineError>(summary.into_items())
+            let digest = machine.digest_state(StateDigest::with_items())?;
+            Ok::<_, MachineError>(digest.into_items())
         };
-        let (one, two) = (items(self)?, items(other)?);
-        let only = |items: &Items, others: &Items, whose: &str| -> Vec<String> {
+        let (left, right) = (items(self)?, items(other)?);
+        let only = |items: &Items, others: &Items, side: &str| -> Vec<String> {
             let items = items.difference(others);
-            items.map(|(kind, item)| format!("{whose} only: {}", shown(*kind, item))).collect()
+            items.map(|(kind, item)| format!("{side} only: {}", shown(*kind, item))).collect()
         };
-        let mut found = only(&one, &two, "the first");
-        found.extend(only(&two, &one, "the second"));
-        Ok(found)
+        let mut lines = only(&left, &right, "the first");
+        lines.extend(only(&right, &left, "the second"));
+        Ok(lines)
     }
 
-    fn digest_state(&self, mut summary: StateDigest) -> Result<StateDigest, MachineError> {
+    fn digest_state(&self, mut digest: StateDigest) -> Result<StateDigest, MachineError> {
         let tables = self.tables();
-        summary.tables(tables);
+        digest.tables(tables);
         if let Some(state) = self.store().get(&layout::STEWARD)? {
-            summary.ownership(&state.into_bytes());
+            digest.ownership(&state.into_bytes());
         }
         let mut rows = LiveRows::from(ScanPosition::START, &tables.slots);
         let stored = Stored(self.store());
         let (from, to) = layout::apart();
         each_row(&stored, from, &to, |key, row| {
-            summary.moving(key, row);
+            digest.moving(key, row);
             Ok(())
         })?;
         let (from, to) = layout::all_staged();
@@ -62,15 +62,15 @@ impl<S: Store> Machine<S> {
             let (slot, state) = SlotState::decode(&mut Cursor::new(row))?;
             let (from, to) = layout::data_of(slot, state.incarnation);
             each_row(&stored, from, &to, |key, row| {
-                summary.staged(key, row);
+                digest.staged(key, row);
                 Ok(())
             })
         })?;
         while let Some(chunk) = rows.chunk(&Stored(self.store()), &tables.slots, usize::MAX)? {
             for LiveRow { key, row, .. } in chunk {
-                summary.row(&key, &row.into_bytes());
+                digest.row(&key, &row.into_bytes());
             }
         }
-        Ok(summary)
+        Ok(digest)
     }
 }

@@ -61,55 +61,55 @@ fn import(items: &[u8]) -> Result<Machine<MemStore>, SnapshotError> {
 
 /// Valid frames around corrupt items model a buggy sender, as opposed to corruption in transit.
 #[test]
-fn no_item_however_wrong_makes_it_panic() {
+fn corrupt_items_are_rejected() {
     let machine = machine();
     let good = items(&machine);
     assert_eq!(import(&good).unwrap().state_hash().unwrap(), machine.state_hash().unwrap());
     // Skip the interior of the long value and reply, whose bytes are all equivalent.
-    let is_inside = |place: &usize| good[place.saturating_sub(9)..=*place] == [b'x'; 10];
-    for place in (0..good.len()).filter(|place| !is_inside(place)) {
-        for value in [0, 0xff, good[place].wrapping_add(1)] {
+    let is_inside = |offset: &usize| good[offset.saturating_sub(9)..=*offset] == [b'x'; 10];
+    for offset in (0..good.len()).filter(|offset| !is_inside(offset)) {
+        for value in [0, 0xff, good[offset].wrapping_add(1)] {
             let mut bad = good.clone();
-            bad[place] = value;
-            assert!(value == good[place] || import(&bad).is_err(), "byte {place} as {value}");
+            bad[offset] = value;
+            assert!(value == good[offset] || import(&bad).is_err(), "byte {offset} as {value}");
         }
-        assert!(import(&good[..place]).is_err(), "cut at {place}");
+        assert!(import(&good[..offset]).is_err(), "cut at {offset}");
         assert!(
-            import(&[&good[..place], &good[place + 1..]].concat()).is_err(),
-            "{place} left out"
+            import(&[&good[..offset], &good[offset + 1..]].concat()).is_err(),
+            "{offset} left out"
         );
     }
 }
 
 #[test]
-fn a_snapshot_of_another_version_names_both() {
+fn version_error_names_both_versions() {
     let mut bad = items(&machine());
-    let place = 2 + MAGIC.len();
-    assert_eq!(bad[place], kontiki_values::layout::FORMAT);
-    bad[place] = 7;
+    let offset = 2 + MAGIC.len();
+    assert_eq!(bad[offset], kontiki_values::layout::FORMAT);
+    bad[offset] = 7;
     let error = import(&bad).unwrap_err().to_string();
     assert!(error.contains("version 7") && error.contains("knows 3"), "{error}");
 }
 
 #[test]
-fn a_frame_that_claims_too_much_is_refused_at_once() {
+fn oversized_frame_is_rejected() {
     let mut import = Import::new(MemStore::new()).unwrap();
     assert!(import.feed(&[0xff; FRAME_HEADER]).is_err());
 }
 
 /// The engine checksums its rows. If it returns corrupt ones anyway, opening must not panic.
 #[test]
-fn no_row_however_wrong_makes_opening_panic() {
+fn corrupt_rows_do_not_panic_on_open() {
     use kontiki_values::Store;
     let good = machine().with_delta_bytes_kept(0);
     let rows: Vec<_> =
         good.store().rows().map(|(key, row)| (key.clone(), row.to_bytes())).collect();
     let mut opened = 0;
     for (key, row) in rows.iter().filter(|(key, row)| key[0] < 0x30 && row.len() < 200) {
-        for place in 0..row.len() {
+        for offset in 0..row.len() {
             for value in [0, 0xff] {
                 let mut bad = row.to_vec();
-                bad[place] = value;
+                bad[offset] = value;
                 let mut store = good.store().clone();
                 let mut change = vec![(key.clone(), Some(bad.into()))];
                 store.commit(&mut change, store.applied()).unwrap();
@@ -117,5 +117,5 @@ fn no_row_however_wrong_makes_opening_panic() {
             }
         }
     }
-    assert!(opened > 0, "some wrong rows are plausible");
+    assert!(opened > 0, "some corrupt rows still decode");
 }

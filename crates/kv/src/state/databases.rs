@@ -27,21 +27,21 @@ pub(crate) fn count(
     slots: &Slots,
     only: Option<&[Slot]>,
 ) -> Result<EachDatabase, MachineError> {
-    let mut sums = EachDatabase::default();
+    let mut totals = EachDatabase::default();
     if !slots.has_databases {
-        return Ok(sums);
+        return Ok(totals);
     }
     let (from, to) = layout::all_database_keys();
-    each_row(rows, from, &to, |place: &Bytes, row| {
-        let (slot, incarnation, database) = layout::read_database_keys(place)?;
-        let is_meant = only.is_none_or(|only| only.binary_search(&slot).is_ok());
-        if is_meant && slots.get(slot).incarnation == incarnation {
-            let counted = DatabaseKeys::decode(row)?;
-            if let Some(sum) = sums.get_mut(usize::from(database)) {
-                *sum = sum.and(counted);
+    each_row(rows, from, &to, |row_key: &Bytes, row| {
+        let (slot, incarnation, database) = layout::read_database_keys(row_key)?;
+        let is_selected = only.is_none_or(|only| only.binary_search(&slot).is_ok());
+        if is_selected && slots.get(slot).incarnation == incarnation {
+            let counts = DatabaseKeys::decode(row)?;
+            if let Some(total) = totals.get_mut(usize::from(database)) {
+                *total = total.and(counts);
             }
         }
         Ok(())
     })?;
-    Ok(sums)
+    Ok(totals)
 }

@@ -122,7 +122,7 @@ impl DeltaLog {
         let mut pages = read_pages(rows, &mut tables)?;
         let mut deltas = read_deltas(rows)?;
         deltas.sort_unstable_by_key(|(delta, _)| delta.number);
-        let next_place = deltas.iter().map(|(delta, _)| delta.place + 1).max().unwrap_or(1);
+        let next_position = deltas.iter().map(|(delta, _)| delta.place + 1).max().unwrap_or(1);
         for (delta, row) in &deltas {
             read_delta(row, delta.number, &mut pages, &mut tables)?;
         }
@@ -138,7 +138,7 @@ impl DeltaLog {
             stored_bytes: stored.iter().map(|delta| delta.bytes).sum(),
             stored,
             free: Vec::new(),
-            next_place,
+            next_place: next_position,
             turn: 0,
             pages,
             credit: 0,
@@ -193,8 +193,8 @@ impl DeltaLog {
         overlay: &mut Overlay,
     ) {
         let changed = tables.slots.take_changed();
-        let is_same = stored_time == tables.log_time && self.generation == tables.generation;
-        if self.delta.is_empty() && changed.is_empty() && is_same {
+        let is_unchanged = stored_time == tables.log_time && self.generation == tables.generation;
+        if self.delta.is_empty() && changed.is_empty() && is_unchanged {
             return;
         }
         self.generation = tables.generation;
@@ -206,8 +206,8 @@ impl DeltaLog {
         }
         let number = self.next_number;
         self.next_number += 1;
-        let place = self.free.pop().unwrap_or(self.next_place);
-        self.next_place = self.next_place.max(place + 1);
+        let position = self.free.pop().unwrap_or(self.next_place);
+        self.next_place = self.next_place.max(position + 1);
         let mut row = Vec::with_capacity(1 + 10 + 1 + 10 + self.delta.len());
         row.push(FORMAT);
         put_varint(&mut row, self.generation);
@@ -216,9 +216,9 @@ impl DeltaLog {
         row.append(&mut self.delta);
         self.delta_time = None;
         let bytes = row.len();
-        self.stored.push_back(StoredDelta { number, place, bytes });
+        self.stored.push_back(StoredDelta { number, place: position, bytes });
         self.stored_bytes += bytes;
-        overlay.put(Bytes::copy_from_slice(&layout::delta(place)), row);
+        overlay.put(Bytes::copy_from_slice(&layout::delta(position)), row);
         if self.stored_bytes > self.delta_bytes_kept {
             self.credit += bytes * PAGE_BYTES_PER_DELTA_BYTE;
             self.rewrite_pages(number, tables, overlay);
@@ -251,8 +251,8 @@ impl DeltaLog {
             }
             let page = self.turn;
             self.turn = (page + 1) % PAGES;
-            let looked_at = sweep(page, tables, overlay, &mut self.pages[page].is_touched);
-            self.credit = self.credit.saturating_sub(looked_at * SWEEP_COST);
+            let cost = sweep(page, tables, overlay, &mut self.pages[page].is_touched);
+            self.credit = self.credit.saturating_sub(cost * SWEEP_COST);
             if self.pages[page].is_touched {
                 page_row(page, number, tables, &mut self.row);
                 self.credit = self.credit.saturating_sub(self.row.len());
@@ -262,8 +262,8 @@ impl DeltaLog {
             self.pages[page] = Page { upto: number, is_touched: false };
         }
         // The next page in turn has the oldest checkpoint.
-        let passed = self.pages[self.turn].upto.min(number - 1);
-        while let Some(&first) = self.stored.front().filter(|first| first.number <= passed) {
+        let obsolete_upto = self.pages[self.turn].upto.min(number - 1);
+        while let Some(&first) = self.stored.front().filter(|first| first.number <= obsolete_upto) {
             self.stored.pop_front();
             self.stored_bytes -= first.bytes;
             if self.free.len() < FREE_MAX {
@@ -295,17 +295,17 @@ fn page_key(page: usize) -> [u8; 2] {
 
 /// Frees the dead records and sessions of a client page, and marks it dirty if there were any.
 /// Returns the cost of visiting the page, in clients.
-fn sweep(page: usize, tables: &mut Tables, overlay: &mut Overlay, is_touched: &mut bool) -> usize {
+fn sweep(page: usize, tables: &mut Tables, overlay: &mut Overlay, is_dirty: &mut bool) -> usize {
     let Some(page) = page.checked_sub(usize::from(SLOT_PAGES)) else {
-        return if *is_touched { usize::from(SLOTS_PER_PAGE / 8) } else { 0 };
+        return if *is_dirty { usize::from(SLOTS_PER_PAGE / 8) } else { 0 };
     };
     let (page, now) = (page as u8, tables.log_time);
     let before = tables.clients.page(page).len();
     tables.clients.sweep(page, now, |client, record| {
-        *is_touched = true;
+        *is_dirty = true;
         free_reply(client, record, overlay);
     });
-    *is_touched |= tables.clients.page(page).len() < before;
+    *is_dirty |= tables.clients.page(page).len() < before;
     before
 }
 
@@ -372,8 +372,8 @@ fn read_page(row: &[u8], page: usize, tables: &mut Tables) -> Result<u64, BadByt
     Ok(number)
 }
 
-fn check_format(what: &str, format: u8) -> Result<(), BadBytes> {
-    if format == FORMAT { Ok(()) } else { Err(BadBytes::version(what, format, FORMAT)) }
+fn check_format(row_kind: &str, format: u8) -> Result<(), BadBytes> {
+    if format == FORMAT { Ok(()) } else { Err(BadBytes::version(row_kind, format, FORMAT)) }
 }
 
 /// Reads all deltas, ordered by position.
@@ -384,10 +384,10 @@ fn read_deltas(rows: &impl Rows) -> Result<Vec<(StoredDelta, Bytes)>, MachineErr
         let chunk = rows.range(&from, &to, CHUNK)?;
         let last = chunk.last().filter(|_| chunk.len() == CHUNK).map(|(last, _)| last.clone());
         for (key, row) in chunk {
-            let place = layout::delta_place(&key)?;
+            let position = layout::delta_place(&key)?;
             let row = row.into_bytes();
-            let number = read_number(&row)?.unwrap_or(place);
-            deltas.push((StoredDelta { number, place, bytes: row.len() }, row));
+            let number = read_number(&row)?.unwrap_or(position);
+            deltas.push((StoredDelta { number, place: position, bytes: row.len() }, row));
         }
         match last {
             Some(last) => from = layout::behind(&last),
@@ -402,8 +402,8 @@ fn read_number(row: &[u8]) -> Result<Option<u64>, BadBytes> {
     let mut cursor = Cursor::new(row);
     check_format("delta", cursor.u8()?)?;
     cursor.varint()?;
-    let says_so = !cursor.is_empty() && cursor.u8()? == NUMBER;
-    says_so.then(|| cursor.varint()).transpose()
+    let has_number = !cursor.is_empty() && cursor.u8()? == NUMBER;
+    has_number.then(|| cursor.varint()).transpose()
 }
 
 /// Replays a delta onto the pages that predate it.
@@ -416,11 +416,11 @@ fn read_delta(
     let mut cursor = Cursor::new(row);
     check_format("delta", cursor.u8()?)?;
     tables.generation = cursor.varint()?;
-    let mut concerns = |page: usize| {
+    let mut applies_to = |page: usize| {
         let page = &mut pages[page];
-        let concerns = number > page.upto;
-        page.is_touched |= concerns;
-        concerns
+        let applies_to = number > page.upto;
+        page.is_touched |= applies_to;
+        applies_to
     };
     while !cursor.is_empty() {
         match cursor.u8()? {
@@ -428,7 +428,7 @@ fn read_delta(
             TIME => tables.log_time = LogTime(cursor.u64()?),
             SLOT => {
                 let (slot, state) = SlotState::decode(&mut cursor)?;
-                if concerns(slot_page(slot)) {
+                if applies_to(slot_page(slot)) {
                     tables.slots.restore(slot, state);
                 }
             }
@@ -436,7 +436,7 @@ fn read_delta(
                 let id = ClientId::from_bytes(cursor.array()?);
                 let low = if kind == WRITE { None } else { Some(Seq(cursor.varint()?)) };
                 let record = if kind == LOW { None } else { Some(Record::decode(&mut cursor)?) };
-                if concerns(client_page(id)) {
+                if applies_to(client_page(id)) {
                     let client = tables.clients.of(id);
                     if let Some(low) = low {
                         client.raise_low(low, tables.log_time, |_| ());

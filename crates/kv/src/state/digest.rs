@@ -16,8 +16,8 @@ const SLOT: u64 = 1;
 const CLIENT: u64 = 2;
 const ROW: u64 = 3;
 const STATE: u64 = 4;
-const STEWARD: u64 = 5;
-const MOVING: u64 = 6;
+const OWNERSHIP: u64 = 5;
+const AUXILIARY: u64 = 6;
 const STAGED: u64 = 7;
 
 /// A set of digested items, each with its kind.
@@ -64,12 +64,12 @@ impl StateDigest {
     }
 
     pub(crate) fn ownership(&mut self, state: &[u8]) {
-        self.add(STEWARD, &[state]);
+        self.add(OWNERSHIP, &[state]);
     }
 
     /// Adds a row of an auxiliary table (migrations, scripts, transactions).
     pub(crate) fn moving(&mut self, key: &[u8], row: &[u8]) {
-        self.pair(MOVING, key, row);
+        self.pair(AUXILIARY, key, row);
     }
 
     /// Adds a staged data row, under its full row key.
@@ -88,8 +88,8 @@ impl StateDigest {
     fn add(&mut self, kind: u64, item: &[&[u8]]) {
         self.sum = self.sum.wrapping_add(hash128_of(kind, item));
         self.items += 1;
-        if let Some(kept) = &mut self.kept {
-            kept.insert((kind, item.concat()));
+        if let Some(retained) = &mut self.kept {
+            retained.insert((kind, item.concat()));
         }
     }
 
@@ -99,17 +99,22 @@ impl StateDigest {
     }
 
     /// Returns the state hash.
-    pub(crate) fn finish(&self, level: ClusterVersion, applied: LogId, log_time: LogTime) -> u128 {
-        let mut all = Vec::with_capacity(48);
-        all.extend_from_slice(&applied.term.0.to_be_bytes());
-        all.extend_from_slice(&applied.index.0.to_be_bytes());
-        all.extend_from_slice(&log_time.0.to_be_bytes());
-        all.extend_from_slice(&self.items.to_be_bytes());
-        all.extend_from_slice(&self.sum.to_be_bytes());
-        if level > ClusterVersion::FIRST {
-            all.push(level.get());
+    pub(crate) fn finish(
+        &self,
+        cluster_version: ClusterVersion,
+        applied: LogId,
+        log_time: LogTime,
+    ) -> u128 {
+        let mut bytes = Vec::with_capacity(48);
+        bytes.extend_from_slice(&applied.term.0.to_be_bytes());
+        bytes.extend_from_slice(&applied.index.0.to_be_bytes());
+        bytes.extend_from_slice(&log_time.0.to_be_bytes());
+        bytes.extend_from_slice(&self.items.to_be_bytes());
+        bytes.extend_from_slice(&self.sum.to_be_bytes());
+        if cluster_version > ClusterVersion::FIRST {
+            bytes.push(cluster_version.get());
         }
-        hash128(STATE, &all)
+        hash128(STATE, &bytes)
     }
 
     /// Adds the slot table and the client table.
@@ -136,7 +141,7 @@ pub(crate) fn shown(kind: u64, item: &[u8]) -> String {
             Ok((id, client)) => format!("client {id:?}: {client:?}"),
             Err(error) => format!("a client: {error}"),
         },
-        STEWARD => "slot ownership state".to_owned(),
+        OWNERSHIP => "slot ownership state".to_owned(),
         ROW => format!("row {:?}", Bytes::copy_from_slice(item)),
         STAGED => format!("staged row {:?}", Bytes::copy_from_slice(item)),
         _ => format!("auxiliary row {:?}", Bytes::copy_from_slice(item)),

@@ -27,7 +27,9 @@ impl KeyCounts {
         Self {
             keys: self.keys + other.keys,
             expiring: self.expiring.zip(other.expiring).map(|(one, other)| one.and(other)),
-            others: std::array::from_fn(|at| self.others[at].and(other.others[at])),
+            others: std::array::from_fn(|database| {
+                self.others[database].and(other.others[database])
+            }),
             size: self.size + other.size,
         }
     }
@@ -45,14 +47,14 @@ pub struct Expiring {
 impl Expiring {
     /// Returns the mean TTL at `now` in milliseconds, or `None` if there are no keys.
     pub fn mean_ttl(&self, now: LogTime) -> Option<u64> {
-        let passed = u128::from(now.0) * u128::from(self.keys);
-        let mean = self.due_sum.saturating_sub(passed).checked_div(u128::from(self.keys))?;
+        let elapsed = u128::from(now.0) * u128::from(self.keys);
+        let mean = self.due_sum.saturating_sub(elapsed).checked_div(u128::from(self.keys))?;
         Some(u64::try_from(mean).unwrap_or(u64::MAX))
     }
 
-    /// Returns the statistics of a single key that expires at `due`.
-    pub(crate) fn one(due: u64) -> Self {
-        Self { keys: 1, due_sum: due.into() }
+    /// Returns the statistics of a single key that expires at `expiry`.
+    pub(crate) fn one(expiry: u64) -> Self {
+        Self { keys: 1, due_sum: expiry.into() }
     }
 
     /// Returns the sum of both.

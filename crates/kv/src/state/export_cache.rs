@@ -71,9 +71,9 @@ impl CachedSlot {
         }
     }
 
-    pub(crate) fn has_passed(&self, place: &[u8]) -> bool {
+    pub(crate) fn has_passed(&self, row_key: &[u8]) -> bool {
         match &self.walked {
-            ScanProgress::To(upto) => place <= &upto[..],
+            ScanProgress::To(upto) => row_key <= &upto[..],
             ScanProgress::Through => true,
         }
     }
@@ -99,32 +99,32 @@ impl ExportCache {
         index: Index,
         row: impl FnOnce(&[u8]) -> Option<Bytes>,
     ) {
-        let Some(tally) = self.0.get_mut(&slot) else { return };
-        if tally.changes.len() >= CHANGES_MAX {
+        let Some(cached) = self.0.get_mut(&slot) else { return };
+        if cached.changes.len() >= CHANGES_MAX {
             self.0.remove(&slot);
             return;
         }
         let key = Bytes::copy_from_slice(key);
-        if tally.changes.last() != Some(&(index, Some(key.clone()))) {
-            tally.changes.push((index, Some(key.clone())));
+        if cached.changes.last() != Some(&(index, Some(key.clone()))) {
+            cached.changes.push((index, Some(key.clone())));
         }
         let row_key = layout::data(ScanPosition::of(&key), incarnation, &key);
-        if !tally.has_passed(&row_key) || tally.changed.contains(&key) {
+        if !cached.has_passed(&row_key) || cached.changed.contains(&key) {
             return;
         }
         if let Some(row) = row(&row_key) {
-            tally.keys = tally.keys.saturating_sub(u64::from(!PageKey::is_one(&key)));
-            tally.rows = tally.rows.wrapping_sub(of_row(&key, &row));
+            cached.keys = cached.keys.saturating_sub(u64::from(!PageKey::is_one(&key)));
+            cached.rows = cached.rows.wrapping_sub(of_row(&key, &row));
         }
-        tally.changed.insert(key);
+        cached.changed.insert(key);
     }
 
     /// Records that the slot is about to be flushed.
     pub(crate) fn slot_empties(&mut self, slot: Slot, index: Index) {
-        if let Some(tally) = self.0.get_mut(&slot) {
-            (tally.keys, tally.rows) = (0, 0);
-            tally.changed.clear();
-            tally.changes.push((index, None));
+        if let Some(cached) = self.0.get_mut(&slot) {
+            (cached.keys, cached.rows) = (0, 0);
+            cached.changed.clear();
+            cached.changes.push((index, None));
         }
     }
 
@@ -140,8 +140,8 @@ impl ExportCache {
         slot: Slot,
         after: Index,
     ) -> Option<impl Iterator<Item = &(Index, Option<Bytes>)>> {
-        let tally = self.0.get(&slot).filter(|tally| tally.since <= after)?;
-        let first = tally.changes.partition_point(|(index, _)| *index <= after);
-        Some(tally.changes.iter().skip(first))
+        let cached = self.0.get(&slot).filter(|cached| cached.since <= after)?;
+        let first = cached.changes.partition_point(|(index, _)| *index <= after);
+        Some(cached.changes.iter().skip(first))
     }
 }

@@ -19,11 +19,11 @@ pub(crate) struct Lookups(Cell<LookupCounts>);
 
 impl Lookups {
     /// Counts a lookup as a hit or a miss, and passes its result through.
-    pub(crate) fn count(&self, found: Option<Record>) -> Option<Record> {
+    pub(crate) fn count(&self, record: Option<Record>) -> Option<Record> {
         let LookupCounts { hits, misses } = self.0.get();
-        let is_hit = u64::from(found.is_some());
+        let is_hit = u64::from(record.is_some());
         self.0.set(LookupCounts { hits: hits + is_hit, misses: misses + 1 - is_hit });
-        found
+        record
     }
 
     pub(crate) fn counts(&self) -> LookupCounts {

@@ -91,10 +91,10 @@ impl Overlay {
         self.rows.get_mut(key)?.take_if(|row| matches!(row, Row::Held(_)))
     }
 
-    /// Sets a savepoint. Unless `saves_lent` is set, a rollback is impossible after
+    /// Sets a savepoint. Unless `saves_borrowed` is set, a rollback is impossible after
     /// [`Overlay::lend`].
-    pub(crate) fn begin(&mut self, saves_lent: bool) {
-        (self.undo, self.saves_lent) = (Some(BTreeMap::new()), saves_lent);
+    pub(crate) fn begin(&mut self, saves_borrowed: bool) {
+        (self.undo, self.saves_lent) = (Some(BTreeMap::new()), saves_borrowed);
     }
 
     /// Drops the savepoint, and keeps the changes.
@@ -104,8 +104,10 @@ impl Overlay {
 
     /// Undoes the changes since the savepoint, and drops it.
     pub(crate) fn roll_back(&mut self) {
-        for (key, Saved { change, was_behind }) in self.undo.take().into_iter().flatten() {
-            match was_behind {
+        for (key, Saved { change, was_behind: was_deferred }) in
+            self.undo.take().into_iter().flatten()
+        {
+            match was_deferred {
                 true => self.behind.insert(key.clone()),
                 false => self.behind.remove(&key),
             };
@@ -150,12 +152,12 @@ impl Overlay {
         self.behind.remove(&key);
         let (slot, incarnation, _) = layout::read_data_key(&key)?;
         let Some(Some(row)) = self.rows.get_mut(&key) else { return Ok(()) };
-        let life = row.header()?.home.map_or(0, |home| home.life);
+        let generation = row.header()?.home.map_or(0, |home| home.life);
         let mut pages = Vec::new();
         row.write_pages(&mut |page, change| pages.push((page, change.node)));
         for (page, node) in pages {
-            let place = layout::page(PageKey { slot, life, page }, incarnation);
-            self.set(Bytes::copy_from_slice(&place), node.map(Row::Page));
+            let row_key = layout::page(PageKey { slot, life: generation, page }, incarnation);
+            self.set(Bytes::copy_from_slice(&row_key), node.map(Row::Page));
         }
         Ok(())
     }
@@ -230,20 +232,20 @@ impl<S: Store> Rows for Merged<'_, S> {
             if let Some((last, _)) = stored.last() {
                 from = behind(last);
             }
-            let mut is_enough = false;
+            let mut is_full = false;
             for (key, row) in stored {
                 while let Some((other, change)) = changed.next_if(|(other, _)| **other < key) {
-                    is_enough |= push(other, change);
+                    is_full |= push(other, change);
                 }
-                is_enough |= match changed.next_if(|(other, _)| **other == key) {
+                is_full |= match changed.next_if(|(other, _)| **other == key) {
                     Some((_, change)) => push(&key, change),
                     None => push(&key, &Some(row)),
                 };
             }
             if is_last {
-                changed.by_ref().for_each(|(key, change)| is_enough |= push(key, change));
+                changed.by_ref().for_each(|(key, change)| is_full |= push(key, change));
             }
-            if is_last || is_enough {
+            if is_last || is_full {
                 merged.truncate(limit);
                 return Ok(merged);
             }
@@ -254,17 +256,17 @@ impl<S: Store> Rows for Merged<'_, S> {
 /// Rows per range read in [`each_row`].
 const AT_ONCE: usize = 64;
 
-/// Calls `each` with every row in `from..to`.
+/// Calls `visit` with every row in `from..to`.
 pub(crate) fn each_row(
     rows: &impl Rows,
     mut from: Vec<u8>,
     to: &[u8],
-    mut each: impl FnMut(&Bytes, &Bytes) -> Result<(), MachineError>,
+    mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), MachineError>,
 ) -> Result<(), MachineError> {
     loop {
         let chunk = rows.range(&from, to, AT_ONCE)?;
         for (key, row) in &chunk {
-            each(key, &row.to_bytes())?;
+            visit(key, &row.to_bytes())?;
         }
         match chunk.last() {
             Some((last, _)) if chunk.len() == AT_ONCE => from = behind(last),
@@ -283,7 +285,7 @@ mod tests {
     /// For every combination of stored rows and changes over four keys, the merged view equals the
     /// committed store.
     #[test]
-    fn a_merge_reads_like_the_commit() {
+    fn merged_view_equals_committed_store() {
         let key = |number: usize| Bytes::from(vec![b'a' + number as u8]);
         for case in 0..6usize.pow(4) {
             let mut rows = Vec::new();

@@ -25,16 +25,16 @@ const AT_ONCE: usize = 256;
 /// Decodes a row of the given slot and incarnation into the in-memory form that commands operate
 /// on. Returns `None` if it is already in that form.
 ///
-/// `later` provides a handle for loading pages lazily. If it returns `None`, all pages are loaded
-/// now.
+/// `lazy_rows` provides a handle for loading pages lazily. If it returns `None`, all pages are
+/// loaded now.
 pub(crate) fn unfold(
     rows: &impl Rows,
     (slot, incarnation): (Slot, u64),
     row: &Row,
-    later: impl FnOnce(Home) -> Option<Arc<dyn PageRows>>,
+    lazy_rows: impl FnOnce(Home) -> Option<Arc<dyn PageRows>>,
 ) -> Result<Option<Row>, MachineError> {
     row.unfolded(|home| {
-        let source = match later(home) {
+        let source = match lazy_rows(home) {
             Some(rows) => {
                 Source::Shelf(Arc::new(PageLoader { rows, slot, incarnation, life: home.life }))
             }
@@ -49,7 +49,7 @@ fn read_pages(
     (slot, incarnation): (Slot, u64),
     home: Home,
 ) -> Result<BTreeMap<u64, Bytes>, MachineError> {
-    let mut found = BTreeMap::new();
+    let mut pages = BTreeMap::new();
     let (mut from, to) = layout::pages_of(slot, incarnation, home.life);
     loop {
         let chunk = rows.range(&from, &to, AT_ONCE)?;
@@ -57,12 +57,12 @@ fn read_pages(
             let (_, _, key) = read_data_key(row_key)?;
             let page = PageKey::read(&key).filter(|page| page.life == home.life);
             if let Some(page) = page {
-                found.insert(page.page, layout::value(&row.to_bytes()));
+                pages.insert(page.page, layout::value(&row.to_bytes()));
             }
         }
         match chunk.last() {
             Some((last, _)) if chunk.len() == AT_ONCE => from = behind(last),
-            _ => return Ok(found),
+            _ => return Ok(pages),
         }
     }
 }
@@ -93,7 +93,7 @@ impl Shelf for PageLoader {
         }
     }
 
-    fn is_damaged(&self, damage: BadBytes) {
-        self.rows.has_failed(StoreError::damage(damage));
+    fn is_damaged(&self, error: BadBytes) {
+        self.rows.has_failed(StoreError::damage(error));
     }
 }

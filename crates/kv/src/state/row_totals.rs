@@ -51,15 +51,21 @@ pub(crate) struct RowTotals<A> {
 
 impl<A: Amount> RowTotals<A> {
     pub(crate) fn new() -> Self {
-        let walked = ScanProgress::To(Bytes::new());
-        Self { slots: BTreeMap::new(), live: A::default(), walked, saved: None, undo: Vec::new() }
+        let progress = ScanProgress::To(Bytes::new());
+        Self {
+            slots: BTreeMap::new(),
+            live: A::default(),
+            walked: progress,
+            saved: None,
+            undo: Vec::new(),
+        }
     }
 
     /// Resets the totals for an empty table, which needs no scan.
     pub(crate) fn reset(&mut self) {
-        let before = std::mem::take(&mut self.slots);
+        let old = std::mem::take(&mut self.slots);
         if self.saved.is_some() {
-            self.undo.extend(before);
+            self.undo.extend(old);
         }
         (self.live, self.walked) = (A::default(), ScanProgress::Through);
     }
@@ -79,50 +85,50 @@ impl<A: Amount> RowTotals<A> {
     pub(crate) fn roll_back(&mut self) {
         let Some(saved) = self.saved.take() else { return };
         (self.live, self.walked) = saved;
-        while let Some((of, sum)) = self.undo.pop() {
-            self.change(of, |_| sum);
+        while let Some((key, sum)) = self.undo.pop() {
+            self.change(key, |_| sum);
         }
     }
 
-    fn change(&mut self, of: (Slot, u64), change: impl FnOnce(A) -> A) {
-        let sum = self.slots.entry(of).or_default();
+    fn change(&mut self, key: (Slot, u64), change: impl FnOnce(A) -> A) {
+        let sum = self.slots.entry(key).or_default();
         if self.saved.is_some() {
-            self.undo.push((of, *sum));
+            self.undo.push((key, *sum));
         }
         *sum = change(*sum);
         if *sum == A::default() {
-            self.slots.remove(&of);
+            self.slots.remove(&key);
         }
     }
 
     /// Accounts for an inserted row. `is_live` means that it is in its slot's live incarnation.
-    pub(crate) fn add(&mut self, row: &[u8], of: (Slot, u64), amount: A, is_live: bool) {
+    pub(crate) fn add(&mut self, row: &[u8], key: (Slot, u64), amount: A, is_live: bool) {
         if self.has_passed(row) {
-            self.count(of, amount, is_live);
+            self.count(key, amount, is_live);
         }
     }
 
     /// Accounts for a deleted row.
-    pub(crate) fn remove(&mut self, row: &[u8], of: (Slot, u64), amount: A, is_live: bool) {
+    pub(crate) fn remove(&mut self, row: &[u8], key: (Slot, u64), amount: A, is_live: bool) {
         if !self.has_passed(row) {
             return;
         }
-        self.change(of, |sum| sum.without(amount));
+        self.change(key, |sum| sum.without(amount));
         if is_live {
             self.live = self.live.without(amount);
         }
     }
 
-    /// Updates the live total when a slot's incarnation changes from `before` to `now`.
-    pub(crate) fn replace(&mut self, slot: Slot, before: u64, now: u64) {
-        let of = |incarnation| self.slots.get(&(slot, incarnation)).copied().unwrap_or_default();
-        self.live = self.live.without(of(before)).and(of(now));
+    /// Updates the live total when a slot's incarnation changes from `old` to `new`.
+    pub(crate) fn replace(&mut self, slot: Slot, old: u64, new: u64) {
+        let key = |incarnation| self.slots.get(&(slot, incarnation)).copied().unwrap_or_default();
+        self.live = self.live.without(key(old)).and(key(new));
     }
 
     /// Drops the slot's totals for incarnations below `incarnation`.
     pub(crate) fn forget_before(&mut self, slot: Slot, incarnation: u64) {
-        while let Some((&of, _)) = self.slots.range((slot, 0)..(slot, incarnation)).next() {
-            self.change(of, |_| A::default());
+        while let Some((&key, _)) = self.slots.range((slot, 0)..(slot, incarnation)).next() {
+            self.change(key, |_| A::default());
         }
     }
 
@@ -135,7 +141,7 @@ impl<A: Amount> RowTotals<A> {
     /// complete.
     pub(crate) fn reached(&self) -> Option<&Bytes> {
         match &self.walked {
-            ScanProgress::To(upto) => Some(upto),
+            ScanProgress::To(cursor) => Some(cursor),
             ScanProgress::Through => None,
         }
     }
@@ -146,8 +152,8 @@ impl<A: Amount> RowTotals<A> {
     }
 
     /// Adds a row found by the scan.
-    pub(crate) fn count(&mut self, of: (Slot, u64), amount: A, is_live: bool) {
-        self.change(of, |sum| sum.and(amount));
+    pub(crate) fn count(&mut self, key: (Slot, u64), amount: A, is_live: bool) {
+        self.change(key, |sum| sum.and(amount));
         if is_live {
             self.live = self.live.and(amount);
         }
@@ -155,7 +161,7 @@ impl<A: Amount> RowTotals<A> {
 
     fn has_passed(&self, row: &[u8]) -> bool {
         match &self.walked {
-            ScanProgress::To(upto) => row <= &upto[..],
+            ScanProgress::To(cursor) => row <= &cursor[..],
             ScanProgress::Through => true,
         }
     }

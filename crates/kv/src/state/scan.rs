@@ -81,17 +81,17 @@ impl LiveRows {
         Self::at(layout::data(position, incarnation, key).to_vec())
     }
 
-    /// Starts a scan of the slots `first..=last`, after the row key `place` if given.
-    pub(crate) fn among((first, last): (Slot, Slot), place: Option<&[u8]>, slots: &Slots) -> Self {
-        let (begin, _) = layout::data_of(first, slots.get(first).incarnation);
+    /// Starts a scan of the slots `first..=last`, after the row key `cursor` if given.
+    pub(crate) fn among((first, last): (Slot, Slot), cursor: Option<&[u8]>, slots: &Slots) -> Self {
+        let (start, _) = layout::data_of(first, slots.get(first).incarnation);
         Self {
             last,
-            ..Self::at(place.map_or(begin.clone(), |place| begin.max(layout::behind(place))))
+            ..Self::at(cursor.map_or(start.clone(), |cursor| start.max(layout::behind(cursor))))
         }
     }
 
-    fn at(place: Vec<u8>) -> Self {
-        Self { place: Some(place), last: Slot::LAST, pace: ReadPacer::START, with_pages: true }
+    fn at(cursor: Vec<u8>) -> Self {
+        Self { place: Some(cursor), last: Slot::LAST, pace: ReadPacer::START, with_pages: true }
     }
 
     /// Excludes the pages of large collections.
@@ -106,40 +106,39 @@ impl LiveRows {
         slots: &Slots,
         limit: usize,
     ) -> Result<Option<Vec<LiveRow>>, MachineError> {
-        let Some(place) = self.place.take() else { return Ok(None) };
-        let first = layout::data_slot(&place).filter(|slot| *slot <= self.last);
+        let Some(cursor) = self.place.take() else { return Ok(None) };
+        let first = layout::data_slot(&cursor).filter(|slot| *slot <= self.last);
         let Some(first) = first else { return Ok(None) };
         let limit = limit.min(self.pace.rows());
         // Each non-empty slot has at least one row, so the read spans at most `limit` of them.
-        let together = slots.next_live(first, limit).filter(|(begin, _)| *begin <= self.last);
-        let Some((begin, last)) = together else { return Ok(None) };
-        let (live, _) = layout::data_of(begin, slots.get(begin).incarnation);
+        let range = slots.next_live(first, limit).filter(|(start, _)| *start <= self.last);
+        let Some((start, last)) = range else { return Ok(None) };
+        let (live, _) = layout::data_of(start, slots.get(start).incarnation);
         let end = layout::data_slot_end(last.min(self.last));
-        let chunk = rows.range(&place.max(live), &end, limit)?;
+        let chunk = rows.range(&cursor.max(live), &end, limit)?;
         self.pace.count(&chunk);
         let is_full = chunk.len() == limit;
         self.place = Some(match chunk.last() {
             Some((last, _)) if is_full => layout::behind(last),
             _ => end,
         });
-        let (mut live_rows, mut behind_others) = (Vec::with_capacity(chunk.len()), None);
+        let (mut live_rows, mut skip_to) = (Vec::with_capacity(chunk.len()), None);
         for (row_key, row) in chunk {
             let (slot, incarnation, key) = read_data_key(&row_key)?;
             let live = slots.get(slot).incarnation;
             let is_unwanted = !self.with_pages && PageKey::is_one(&key);
-            behind_others =
-                (incarnation != live || is_unwanted).then(|| match incarnation < live {
-                    true => layout::data_of(slot, live).0,
-                    false => layout::data_slot_end(slot),
-                });
-            if behind_others.is_none() {
+            skip_to = (incarnation != live || is_unwanted).then(|| match incarnation < live {
+                true => layout::data_of(slot, live).0,
+                false => layout::data_slot_end(slot),
+            });
+            if skip_to.is_none() {
                 live_rows.push(LiveRow { slot, place: row_key, key, row });
             }
         }
-        if is_full && behind_others.is_some() {
+        if is_full && skip_to.is_some() {
             // Garbage and pages may span many rows. Seek past them, to the live incarnation or the
             // next slot.
-            self.place = behind_others;
+            self.place = skip_to;
         }
         Ok(Some(live_rows))
     }
@@ -167,8 +166,8 @@ impl<R: Rows> KeyScanner<'_, R> {
         let mut keys = Vec::new();
         let mut live_rows = LiveRows::from(from, self.slots).of_keys();
         while keys.len() < limit {
-            let left = limit - keys.len();
-            let Some(chunk) = live_rows.chunk(&self.rows, self.slots, left)? else { break };
+            let remaining = limit - keys.len();
+            let Some(chunk) = live_rows.chunk(&self.rows, self.slots, remaining)? else { break };
             for LiveRow { key, row, .. } in chunk {
                 if split_key(&key).0 == self.database && !row.header()?.is_due(self.now) {
                     keys.push(key);
@@ -192,21 +191,21 @@ impl<R: Rows> KeyScanner<'_, R> {
         let mut overdue = 0;
         if self.next_due <= self.now.0 {
             self.each_due(|slot, key| {
-                let is_meant = slots.binary_search(&slot).is_ok();
-                overdue += u64::from(is_meant && split_key(key).0 == self.database);
+                let is_selected = slots.binary_search(&slot).is_ok();
+                overdue += u64::from(is_selected && split_key(key).0 == self.database);
             })?;
         }
         let keys: u64 = slots.iter().map(|slot| self.slots.get(*slot).keys).sum();
         Ok(self.counted(keys, Some(slots))?.saturating_sub(overdue))
     }
 
-    /// Returns this database's key count, including expired keys, given the total `all` over all
+    /// Returns this database's key count, including expired keys, given the total `total` over all
     /// databases.
-    fn counted(&self, all: u64, only: Option<&[Slot]>) -> Result<u64, MachineError> {
+    fn counted(&self, total: u64, only: Option<&[Slot]>) -> Result<u64, MachineError> {
         let others = databases::count(&self.rows, self.slots, only)?;
         Ok(match self.database {
-            0 => all.saturating_sub(others.iter().map(|one| one.keys).sum()),
-            database => others.get(usize::from(database)).map_or(0, |one| one.keys),
+            0 => total.saturating_sub(others.iter().map(|counts| counts.keys).sum()),
+            database => others.get(usize::from(database)).map_or(0, |counts| counts.keys),
         })
     }
 
@@ -232,8 +231,8 @@ impl<R: Rows> KeyScanner<'_, R> {
         Ok(None)
     }
 
-    /// Calls `each` with every key of a live incarnation that has expired but is not deleted yet.
-    fn each_due(&self, mut each: impl FnMut(Slot, &[u8])) -> Result<(), MachineError> {
+    /// Calls `visit` with every key of a live incarnation that has expired but is not deleted yet.
+    fn each_due(&self, mut visit: impl FnMut(Slot, &[u8])) -> Result<(), MachineError> {
         let (mut from, to) = layout::due_between(self.generation, self.next_due, self.now.0);
         loop {
             let chunk = self.rows.range(&from, &to, CHUNK)?;
@@ -241,7 +240,7 @@ impl<R: Rows> KeyScanner<'_, R> {
                 let due = read_due_key(row)?;
                 let is_live = self.slots.get(due.slot).incarnation == due.incarnation;
                 if is_live && !PageKey::is_one(&due.key) {
-                    each(due.slot, &due.key);
+                    visit(due.slot, &due.key);
                 }
             }
             match chunk.last() {
@@ -283,31 +282,32 @@ mod tests {
     /// Regression test: a migration leaves dead rows in thousands of slots. Every consistency check
     /// read them all, on all nodes at once, for longer than an election takes.
     #[test]
-    fn slots_that_were_emptied_are_passed_over_and_no_living_row_is() {
+    fn scan_skips_emptied_slots() {
         let (mut store, mut slots, mut rows) = (MemStore::new(), Slots::new(), Vec::new());
         let mut expected = Vec::new();
         for number in 0..4000 {
             let key = format!("key:{number}");
-            let place = ScanPosition::of(key.as_bytes());
-            let slot = place.slot();
+            let position = ScanPosition::of(key.as_bytes());
+            let slot = position.slot();
             // Add isolated empty slots, which are not worth a separate seek.
             let is_dead = EMPTY.contains(&slot.get()) || slot.get().is_multiple_of(7);
             let incarnation = u64::from(is_dead);
             let keys = if is_dead { 0 } else { slots.get(slot).keys + 1 };
             slots
                 .restore(slot, SlotState { incarnation, version: 1, keys, ..SlotState::default() });
-            let row_key = Bytes::copy_from_slice(&layout::data(place, 0, key.as_bytes()));
+            let row_key = Bytes::copy_from_slice(&layout::data(position, 0, key.as_bytes()));
             if !is_dead {
                 expected.push((row_key.clone(), Bytes::from(key)));
             }
             rows.push((row_key, Some(Bytes::from_static(b"row").into())));
         }
         expected.sort_unstable();
-        store.commit(&mut rows, kontiki_types::LogId::ZERO).expect("it commits");
+        store.commit(&mut rows, kontiki_types::LogId::ZERO).expect("the commit succeeds");
         let counted = Counted(&store, Cell::new(0));
         let mut live = LiveRows::from(ScanPosition::START, &slots);
         let mut found = Vec::new();
-        while let Some(chunk) = live.chunk(&counted, &slots, usize::MAX).expect("sound") {
+        while let Some(chunk) = live.chunk(&counted, &slots, usize::MAX).expect("the scan succeeds")
+        {
             found.extend(chunk.into_iter().map(|row| row.key));
         }
         assert_eq!(found, expected.into_iter().map(|(_, key)| key).collect::<Vec<_>>());

@@ -85,8 +85,8 @@ impl SlotState {
         let keys = cursor.varint()?;
         let incarnation = if flags & HAS_INCARNATION > 0 { cursor.u64()? } else { 0 };
         let pages = if flags & HAS_PAGES > 0 { cursor.varint()? } else { 0 };
-        let litter = flags & HAS_LITTER > 0;
-        Ok((slot, Self { incarnation, version, deleted, keys, pages, litter }))
+        let has_garbage = flags & HAS_LITTER > 0;
+        Ok((slot, Self { incarnation, version, deleted, keys, pages, litter: has_garbage }))
     }
 }
 
@@ -180,9 +180,9 @@ impl Slots {
     }
 
     pub(crate) fn get(&self, slot: Slot) -> &SlotState {
-        let (chunk, place) = place(slot);
+        let (chunk, offset) = place(slot);
         let chunk = self.chunks.get(chunk).and_then(Option::as_deref);
-        &chunk.unwrap_or(&UNWRITTEN).states[place]
+        &chunk.unwrap_or(&UNWRITTEN).states[offset]
     }
 
     /// Returns all slots that were ever written, in order.
@@ -196,7 +196,7 @@ impl Slots {
         let chunks = self.chunks.iter().enumerate().skip(chunk);
         let states = chunks.flat_map(|(chunk, states)| {
             let states = states.iter().flat_map(|chunk| &chunk.states);
-            states.enumerate().map(move |(at, state)| (chunk * TOGETHER + at, state))
+            states.enumerate().map(move |(offset, state)| (chunk * TOGETHER + offset, state))
         });
         let used = states.filter(|(_, state)| **state != SlotState::default());
         let named = used.filter_map(|(slot, state)| Some((Slot::new(slot as u16)?, state)));
@@ -205,26 +205,26 @@ impl Slots {
 
     /// Returns the slot range for the next range read at or after `first`, or `None` if no such
     /// slot has live rows. The range starts and ends with a non-empty slot, and contains at most
-    /// `most` of them.
-    pub(crate) fn next_live(&self, first: Slot, most: usize) -> Option<(Slot, Slot)> {
+    /// `limit` of them.
+    pub(crate) fn next_live(&self, first: Slot, limit: usize) -> Option<(Slot, Slot)> {
         let mut used = self.from(first).skip_while(|(_, state)| state.rows() == 0);
-        let (begin, state) = used.next()?;
-        let mut last = begin;
-        if state.litter || self.is_swept(begin) {
-            return Some((begin, last));
+        let (start, state) = used.next()?;
+        let mut last = start;
+        if state.litter || self.is_swept(start) {
+            return Some((start, last));
         }
-        let (mut found, mut emptied) = (1, 0);
+        let (mut non_empty, mut emptied) = (1, 0);
         for (slot, state) in used {
-            if found == most || emptied == EMPTIED || state.litter || self.is_swept(slot) {
+            if non_empty == limit || emptied == EMPTIED || state.litter || self.is_swept(slot) {
                 break;
             }
             if state.rows() > 0 {
-                (last, found, emptied) = (slot, found + 1, 0);
+                (last, non_empty, emptied) = (slot, non_empty + 1, 0);
             } else {
                 emptied += 1;
             }
         }
-        Some((begin, last))
+        Some((start, last))
     }
 
     /// Returns whether the store may have to step over tombstones in the slot.
@@ -244,8 +244,8 @@ impl Slots {
 
     /// Restores a slot's state without marking it as modified.
     pub(crate) fn restore(&mut self, slot: Slot, state: SlotState) {
-        let (chunk, place) = self.place_mut(slot);
-        let before = core::mem::replace(&mut chunk.states[place], state);
+        let (chunk, offset) = self.place_mut(slot);
+        let before = core::mem::replace(&mut chunk.states[offset], state);
         self.keys = self.keys.saturating_sub(before.keys).saturating_add(state.keys);
     }
 
@@ -258,11 +258,11 @@ impl Slots {
     }
 
     /// Updates the running totals for a change of the slot's live incarnation.
-    fn change_incarnation(&mut self, slot: Slot, before: u64, now: u64) {
-        self.due_sums.replace(slot, before, now);
+    fn change_incarnation(&mut self, slot: Slot, old: u64, new: u64) {
+        self.due_sums.replace(slot, old, new);
         if let Some(sizes) = &mut self.sizes {
-            sizes.replace(slot, before, now);
-            sizes.forget_before(slot, now);
+            sizes.replace(slot, old, new);
+            sizes.forget_before(slot, new);
         }
     }
 
@@ -286,10 +286,10 @@ impl Slots {
         self.keys -= 1;
     }
 
-    /// Adjusts the page count of `slot` by `more`.
-    pub(crate) fn count_pages(&mut self, slot: Slot, more: i64) {
+    /// Adjusts the page count of `slot` by `delta`.
+    pub(crate) fn count_pages(&mut self, slot: Slot, delta: i64) {
         let state = self.change(slot);
-        state.pages = state.pages.saturating_add_signed(more);
+        state.pages = state.pages.saturating_add_signed(delta);
     }
 
     /// Returns whether the slot has an incarnation left for [`Slots::flush`].
@@ -332,21 +332,21 @@ impl Slots {
     }
 
     fn change(&mut self, slot: Slot) -> &mut SlotState {
-        let (chunk, at) = place(slot);
+        let (chunk, offset) = place(slot);
         let chunk = self.chunks[chunk].get_or_insert_with(|| Box::new(UNWRITTEN));
-        if chunk.changed & 1 << at == 0 {
-            chunk.changed |= 1 << at;
+        if chunk.changed & 1 << offset == 0 {
+            chunk.changed |= 1 << offset;
             self.changed.push(slot);
         }
         if self.has_savepoint && self.undo.last().is_none_or(|(last, _)| *last != slot) {
-            self.undo.push((slot, chunk.states[at]));
+            self.undo.push((slot, chunk.states[offset]));
         }
-        &mut chunk.states[at]
+        &mut chunk.states[offset]
     }
 
     fn place_mut(&mut self, slot: Slot) -> (&mut Chunk, usize) {
-        let (chunk, at) = place(slot);
-        (self.chunks[chunk].get_or_insert_with(|| Box::new(UNWRITTEN)), at)
+        let (chunk, offset) = place(slot);
+        (self.chunks[chunk].get_or_insert_with(|| Box::new(UNWRITTEN)), offset)
     }
 }
 
@@ -361,7 +361,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_survive_their_bytes() {
+    fn slot_state_round_trips() {
         let slot = Slot::of(b"k");
         let plain = SlotState { version: 300, deleted: 299, keys: 1, ..SlotState::default() };
         let moved = SlotState { incarnation: 7 << 32 | 1, litter: true, ..plain };
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_never_fall_and_differ_before_and_after_a_deletion() {
+    fn versions_increase_across_deletions() {
         let slot = Slot::of(b"k");
         let mut slots = Slots::new();
         let first = slots.set(slot, true);

@@ -122,16 +122,16 @@ fn number(carried: &TransferredValue) -> u64 {
 }
 
 impl World {
-    fn new(left: [u8; 4], without: Option<Rule>) -> Self {
+    fn new(budget: [u8; 4], disabled_rule: Option<Rule>) -> Self {
         let at = |owner| Place { owner, ..Place::default() };
         Self {
             places: [at(0), at(1)],
             groups: Default::default(),
             clients: [Client::Begins(1); 2],
             copies: Vec::new(),
-            left,
+            left: budget,
             alone: 0,
-            without,
+            without: disabled_rule,
         }
     }
 
@@ -139,25 +139,25 @@ impl World {
         self.without != Some(rule)
     }
 
-    fn is_held(&self, key: usize, but: Option<TxnId>) -> bool {
-        self.groups[self.places[key].owner].holds(KEYS[key], but)
+    fn is_held(&self, key: usize, except: Option<TxnId>) -> bool {
+        self.groups[self.places[key].owner].holds(KEYS[key], except)
     }
 
     /// Returns the violated invariant, if any.
     fn violation(&self) -> Option<&'static str> {
         for client in 0..2 {
-            let done = |place: &Place| {
+            let done = |state: &Place| {
                 let of = |(is_decision, id): &(bool, TxnId)| {
                     *is_decision && id.client.connection == client
                 };
-                place
+                state
                     .records
                     .iter()
                     .filter(|(key, record)| of(key) && **record == Record::Done)
                     .count()
             };
             if self.places.iter().map(done).sum::<usize>() > 1 {
-                return Some("a request was carried out twice");
+                return Some("a request was executed twice");
             }
         }
         if self.has(Rule::ReadsWait) && (self.is_held(0, None) || self.is_held(1, None)) {
@@ -223,8 +223,8 @@ impl World {
     /// Returns the states after delivering a message, with and without a duplicate left in flight.
     fn sent(&self, message: Message, then: impl Fn(&mut Self, bool)) -> Vec<Self> {
         let mut next = self.clone();
-        let Some(had_it) = next.deliver(&message) else { return Vec::new() };
-        then(&mut next, had_it);
+        let Some(accepted) = next.deliver(&message) else { return Vec::new() };
+        then(&mut next, accepted);
         let mut worlds = vec![next.clone()];
         if next.left[0] > 0 {
             next.left[0] -= 1;
@@ -257,8 +257,8 @@ impl World {
         }
         for key in 0..2 {
             let owner = self.places[key].owner;
-            let is_kept = self.groups[owner].pinned(|one| one == slot(key)).is_some();
-            if self.left[2] > 0 && (!is_kept || !self.has(Rule::SlotsWithHeldKeysStay)) {
+            let is_pinned = self.groups[owner].pinned(|other| other == slot(key)).is_some();
+            if self.left[2] > 0 && (!is_pinned || !self.has(Rule::SlotsWithHeldKeysStay)) {
                 for to in (0..GROUPS).filter(|to| *to != owner) {
                     let mut next = self.clone();
                     next.left[2] -= 1;
@@ -278,7 +278,7 @@ impl World {
     }
 
     fn client_acts(&self, client: usize) -> Vec<Self> {
-        let again =
+        let retry =
             |attempt| if attempt < ATTEMPTS { Client::Begins(attempt + 1) } else { Client::Ended };
         match self.clients[client] {
             Client::Begins(attempt) => {
@@ -286,35 +286,35 @@ impl World {
                 if a == b {
                     return self.execute_locally(client, attempt);
                 }
-                let (first, home) = if a < b { (0, b) } else { (1, a) };
+                let (first, coordinator) = if a < b { (0, b) } else { (1, a) };
                 let (id, value) = (id(client, attempt), self.places[first].value);
                 let to = self.places[first].owner;
-                self.sent(Message::Hold { id, key: first, to }, |next, had_it| {
-                    next.clients[client] = match had_it {
-                        true => Client::Holds { attempt, first, value, home },
-                        false => again(attempt),
+                self.sent(Message::Hold { id, key: first, to }, |next, accepted| {
+                    next.clients[client] = match accepted {
+                        true => Client::Holds { attempt, first, value, home: coordinator },
+                        false => retry(attempt),
                     };
                 })
             }
-            Client::Holds { attempt, first, value, home } => {
+            Client::Holds { attempt, first, value, home: coordinator } => {
                 let (id, key) = (id(client, attempt), 1 - first);
-                let decide = Message::Decide { id, key, to: home, value };
-                self.sent(decide, |next, had_it| {
+                let decide = Message::Decide { id, key, to: coordinator, value };
+                self.sent(decide, |next, accepted| {
                     let record = next.places[key].records.get(&(true, id));
-                    next.clients[client] = match (had_it, record) {
-                        (false, Some(Record::Withdrawn)) => again(attempt),
+                    next.clients[client] = match (accepted, record) {
+                        (false, Some(Record::Withdrawn)) => retry(attempt),
                         (false, None) if next.has(Rule::NumbersAreWithdrawnFirst) => {
                             Client::IsLost { attempt, first }
                         }
-                        (false, None) => again(attempt),
+                        (false, None) => retry(attempt),
                         _ => Client::Ended,
                     };
                 })
             }
             Client::IsLost { attempt, first } => {
                 let mut next = self.clone();
-                let is_done = next.withdraw(id(client, attempt), 1 - first);
-                next.clients[client] = if is_done { Client::Ended } else { again(attempt) };
+                let is_committed = next.withdraw(id(client, attempt), 1 - first);
+                next.clients[client] = if is_committed { Client::Ended } else { retry(attempt) };
                 vec![next]
             }
             Client::Ended => Vec::new(),
@@ -327,16 +327,16 @@ impl World {
             return Vec::new();
         }
         let mut next = self.clone();
-        next.places.iter_mut().for_each(|place| place.value += 1);
+        next.places.iter_mut().for_each(|state| state.value += 1);
         next.places[0].records.insert((true, id(client, attempt)), Record::Done);
         next.clients[client] = Client::Ended;
         vec![next]
     }
 
     /// Aborts the transaction unless it has committed. Returns whether it has.
-    fn withdraw(&mut self, id: TxnId, home: usize) -> bool {
+    fn withdraw(&mut self, id: TxnId, coordinator: usize) -> bool {
         let is_recorded = self.has(Rule::WithdrawalsAreRecorded);
-        let records = &mut self.places[home].records;
+        let records = &mut self.places[coordinator].records;
         if records.get(&(true, id)).is_none() && is_recorded {
             records.insert((true, id), Record::Withdrawn);
         }
@@ -365,8 +365,8 @@ impl World {
             let key = usize::from(held.keys[0] == KEYS[1]);
             let mut next = self.clone();
             next.withdraw(id, 1 - key);
-            let home = &next.groups[next.places[1 - key].owner];
-            if !self.has(Rule::TheHomeIsAsked) || !home.decided.contains_key(&id) {
+            let coordinator = &next.groups[next.places[1 - key].owner];
+            if !self.has(Rule::TheHomeIsAsked) || !coordinator.decided.contains_key(&id) {
                 let release = Message::Release { id, key, to: group, change: None };
                 worlds.extend(next.sent(release, |_, _| {}));
             }
@@ -376,51 +376,51 @@ impl World {
 }
 
 /// Explores all reachable states. Returns their number, or the first violation.
-fn explore(left: [u8; 4], without: Option<Rule>) -> Result<usize, &'static str> {
+fn explore(budget: [u8; 4], disabled_rule: Option<Rule>) -> Result<usize, &'static str> {
     let hash = |world: &World| {
         let mut hasher = DefaultHasher::new();
-        let World { places, groups, clients, copies, left, .. } = world;
-        format!("{places:?}{clients:?}{copies:?}{left:?}").hash(&mut hasher);
+        let World { places, groups, clients, copies, left: budget, .. } = world;
+        format!("{places:?}{clients:?}{copies:?}{budget:?}").hash(&mut hasher);
         groups
             .iter()
             .for_each(|group| format!("{:?}{:?}", group.held, group.decided).hash(&mut hasher));
         hasher.finish()
     };
-    let first = World::new(left, without);
-    let mut known = HashSet::from([hash(&first)]);
+    let first = World::new(budget, disabled_rule);
+    let mut visited = HashSet::from([hash(&first)]);
     let mut queue = VecDeque::from([first]);
     while let Some(world) = queue.pop_front() {
-        if let Some(what) = world.violation() {
-            return Err(what);
+        if let Some(violation) = world.violation() {
+            return Err(violation);
         }
-        let all = world.next();
-        if all.is_empty() && world.groups.iter().any(|group| !group.held.is_empty()) {
-            return Err("a key is held for ever");
+        let successors = world.next();
+        if successors.is_empty() && world.groups.iter().any(|group| !group.held.is_empty()) {
+            return Err("a key stays locked forever");
         }
-        for next in all {
-            if known.insert(hash(&next)) {
-                assert!(known.len() < STATES_MAX, "more than {STATES_MAX} states");
+        for next in successors {
+            if visited.insert(hash(&next)) {
+                assert!(visited.len() < STATES_MAX, "more than {STATES_MAX} states");
                 queue.push_back(next);
             }
         }
     }
-    Ok(known.len())
+    Ok(visited.len())
 }
 
 #[test]
-fn whoever_reads_finds_whole_writes_in_every_interleaving() {
+fn transactions_are_atomic_in_every_interleaving() {
     // Debug builds run only the small bounds, which take a few seconds.
     let wide: &[_] = if cfg!(debug_assertions) { &[] } else { &[[2, 0, 2, 0], [2, 1, 1, 1]] };
-    for &left in [[1, 1, 1, 1], [1, 0, 2, 0]].iter().chain(wide) {
-        let states = explore(left, None).unwrap_or_else(|what| panic!("{what}"));
-        println!("{left:?}: {states} states");
+    for &budget in [[1, 1, 1, 1], [1, 0, 2, 0]].iter().chain(wide) {
+        let states = explore(budget, None).unwrap_or_else(|violation| panic!("{violation}"));
+        println!("{budget:?}: {states} states");
     }
 }
 
 #[test]
-fn each_rule_that_is_taken_out_is_found() {
+fn disabling_any_rule_is_detected() {
     use Rule::*;
-    for (rule, left) in [
+    for (rule, budget) in [
         (PlainWritesWait, [0, 0, 0, 1]),
         (ReadsWait, [0, 0, 0, 0]),
         (DecisionsWait, [0, 0, 3, 0]),
@@ -431,8 +431,8 @@ fn each_rule_that_is_taken_out_is_found() {
         (TheHomeIsAsked, [0, 0, 0, 0]),
         (NumbersAreWithdrawnFirst, [1, 0, 2, 0]),
     ] {
-        let found = explore(left, Some(rule));
-        println!("{rule:?}: {found:?}");
-        assert!(found.is_err(), "without {rule:?} nothing goes wrong");
+        let result = explore(budget, Some(rule));
+        println!("{rule:?}: {result:?}");
+        assert!(result.is_err(), "no violation without {rule:?}");
     }
 }

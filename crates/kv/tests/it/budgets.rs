@@ -26,12 +26,12 @@ enum Logged {
 
 fn payload(connection: u64, write: &command::Write, logged: Logged) -> Bytes {
     let proposal = Write::of(connection, 1, Slot::default(), write).proposal().to_bytes();
-    let level = if logged == Logged::WithoutBudget {
+    let cluster_version = if logged == Logged::WithoutBudget {
         ClusterVersion::SECOND
     } else {
         ClusterVersion::THIRD
     };
-    let mut payload = Proposal::for_log(&proposal, level);
+    let mut payload = Proposal::for_log(&proposal, cluster_version);
     if logged == Logged::Small {
         *payload.last_chunk_mut().unwrap() = [20, 20];
     }
@@ -104,7 +104,7 @@ fn filled() -> Group {
 }
 
 #[test]
-fn a_transaction_beyond_its_budget_has_no_effect() {
+fn over_budget_transaction_has_no_effect() {
     let cases = [
         ("GET string", BYTES),
         ("GETEX string EX 100", BYTES),
@@ -140,7 +140,7 @@ fn a_transaction_beyond_its_budget_has_no_effect() {
 }
 
 #[test]
-fn one_command_cannot_multiply_its_keys_or_options() {
+fn repeated_keys_and_options_are_charged() {
     let many = |word: &str| words(20_000, |_| word.to_owned());
     let cases = [
         (format!("MGET {}", many("string")), BYTES),
@@ -171,7 +171,7 @@ fn one_command_cannot_multiply_its_keys_or_options() {
 }
 
 #[test]
-fn work_in_proportion_to_the_data_or_the_request_fits() {
+fn linear_work_fits_budget() {
     let mut group = filled();
     for request in ["SETBIT string # 1", "GETBIT string #", "SADD set new#", "LREM list 1 #"] {
         let replies = apply(&mut group, &[repeated(request, 1000)], Logged::Small);
@@ -188,7 +188,7 @@ fn work_in_proportion_to_the_data_or_the_request_fits() {
 }
 
 #[test]
-fn a_single_write_whose_reply_is_too_large_has_no_effect() {
+fn oversized_reply_rolls_back_write() {
     let mut group = filled();
     group.run(&format!("RPUSH queue {}", words(20, |_| "x".repeat(1 << 16))));
     let replies =
@@ -198,7 +198,7 @@ fn a_single_write_whose_reply_is_too_large_has_no_effect() {
 }
 
 #[test]
-fn an_entry_without_a_budget_keeps_its_effects_and_loses_only_an_oversized_reply() {
+fn unbudgeted_entry_keeps_its_effects() {
     let mut group = filled();
     let reads = (0..4000).map(|_| parsed("GET string"));
     let write = exec([parsed("INCR n")].into_iter().chain(reads).chain([parsed("LPOP list 5")]));
@@ -214,7 +214,7 @@ fn an_entry_without_a_budget_keeps_its_effects_and_loses_only_an_oversized_reply
 }
 
 #[test]
-fn a_batch_ends_once_its_effects_are_large() {
+fn batch_ends_on_large_effects() {
     let mut group = Group::new();
     let writes: Vec<_> = (0..20)
         .map(|nth| crate::support::group::write(&format!("SETRANGE k{nth} 4194303 x")))
@@ -229,7 +229,7 @@ fn a_batch_ends_once_its_effects_are_large() {
 /// Two replicas apply the same random writes. One also gets over-budget transactions in the same
 /// batches. The other gets no-ops instead, and restarts occasionally.
 #[test]
-fn a_rollback_leaves_no_trace() {
+fn rollback_leaves_no_trace() {
     for seed in 0..12 {
         let mut random = Random(seed);
         let (mut tested, mut model) = (filled(), filled());
@@ -251,23 +251,24 @@ fn a_rollback_leaves_no_trace() {
                     "COPY list copy REPLACE",
                     "MOVE copy 1",
                 ];
-                let mut one = |_| match random.below(2) {
+                let mut generate = |_| match random.below(2) {
                     0 => Some(parsed(random.pick(&large))),
                     _ => {
                         let family = &FAMILIES[random.below(FAMILIES.len() as u64) as usize];
                         parse(&request(family, &mut random), 7).ok()
                     }
                 };
-                let all = (0..count).filter_map(&mut one);
+                let all = (0..count).filter_map(&mut generate);
                 all.filter(|command| !matches!(command.spread(), command::Spread::Everywhere))
                     .collect()
             };
-            let (before, mut undone, after) = (exec(commands(6)), commands(12), exec(commands(6)));
+            let (before, mut rolled_back, after) =
+                (exec(commands(6)), commands(12), exec(commands(6)));
             if round % 4 == 0 {
-                undone.insert(undone.len() / 2, parsed("FLUSHALL"));
+                rolled_back.insert(rolled_back.len() / 2, parsed("FLUSHALL"));
             }
-            undone.extend((0..20).map(|nth| parsed(&format!("SETRANGE new{nth} 65535 x"))));
-            let batch = [before, exec(undone), after];
+            rolled_back.extend((0..20).map(|nth| parsed(&format!("SETRANGE new{nth} 65535 x"))));
+            let batch = [before, exec(rolled_back), after];
             let mut log = entries(&tested, &batch, Logged::Standard);
             log[1].1 = Some(payload(log[1].0.index.0, &batch[1], Logged::Small));
             let (mut outcomes, mut expected) = (Vec::new(), Vec::new());
@@ -294,15 +295,16 @@ fn a_rollback_leaves_no_trace() {
     }
 }
 
-/// Whether a write fits must not depend on what a replica has cached, nor on how the log is batched.
+/// Whether a write fits must not depend on what a replica has cached, nor on how the log is
+/// batched.
 #[test]
-fn replicas_agree_on_where_the_budget_ends() {
+fn replicas_agree_on_budget_boundary() {
     let setup = [
         format!("RPUSH small {}", words(200, |_| "x".to_owned())),
         format!("HSET medium {}", words(100, |nth| format!("field{nth} {}", "v".repeat(20)))),
     ];
     for request in ["COPY small new#", "COPY medium new#", "HGETALL medium", "COPY list new#"] {
-        let mut seen = Vec::new();
+        let mut exceeded = Vec::new();
         for times in (0..48).map(|step| 1.2_f64.powi(step) as usize) {
             let mut writes: Vec<_> =
                 setup.iter().map(|line| crate::support::group::write(line)).collect();
@@ -315,12 +317,12 @@ fn replicas_agree_on_where_the_budget_ends() {
                 apply(&mut cold, &writes[2..], Logged::Small).pop() == in_one_batch,
                 "{request} × {times}"
             );
-            seen.push(matches!(in_one_batch, Some(Reply::Error(_))));
-            if seen.ends_with(&[true]) {
+            exceeded.push(matches!(in_one_batch, Some(Reply::Error(_))));
+            if exceeded.ends_with(&[true]) {
                 break;
             }
         }
-        assert_eq!((seen.first(), seen.last()), (Some(&false), Some(&true)), "{request}");
+        assert_eq!((exceeded.first(), exceeded.last()), (Some(&false), Some(&true)), "{request}");
     }
 }
 
@@ -371,7 +373,7 @@ impl Store for Mortal {
 }
 
 #[test]
-fn a_huge_entry_without_a_budget_is_committed_in_parts_and_survives_a_crash() {
+fn huge_unbudgeted_entry_resumes_after_crash() {
     let lines = (0..28).flat_map(|nth| ["INCR n".to_owned(), format!("SETRANGE k{nth} 8000000 x")]);
     let lines: Vec<String> = lines.collect();
     let transaction =
@@ -392,7 +394,7 @@ fn a_huge_entry_without_a_budget_is_committed_in_parts_and_survives_a_crash() {
 }
 
 #[test]
-fn a_batch_ends_once_the_replies_that_it_recalls_are_large() {
+fn batch_ends_on_large_recorded_replies() {
     let mut group = Group::new();
     group.run("SETRANGE k 4194303 x");
     let write = payload(1, &crate::support::group::write("GETEX k PERSIST"), Logged::Standard);
@@ -404,7 +406,7 @@ fn a_batch_ends_once_the_replies_that_it_recalls_are_large() {
 
 /// An in-place update defers its page writes, and a copy of the tree shares its nodes.
 #[test]
-fn unwritten_pages_survive_a_copy_and_a_rollback() {
+fn deferred_pages_survive_copy_and_rollback() {
     let oversized = (0..20).map(|nth| parsed(&format!("SETRANGE new{nth} 65535 x")));
     let rolled_back = exec([parsed("DEL wide")].into_iter().chain(oversized));
     for second in [exec([parsed("COPY wide copy")]), rolled_back] {

@@ -11,9 +11,9 @@ fn filled(bytes: u64, policy: &str) -> Group {
     group.machine.set_limit(Limit { bytes, policy: Policy::named(policy).unwrap() });
     group.machine.set_events(EventFlags::parse("KEA").unwrap(), LogTime(0));
     for key in 0..200 {
-        let end =
+        let expiry =
             if key % 2 == 0 { format!(" PX {}", 100_000 + key * 1000) } else { String::new() };
-        group.run(&format!("SET k{key} {}{end}", "x".repeat(100)));
+        group.run(&format!("SET k{key} {}{expiry}", "x".repeat(100)));
     }
     while group.machine.count_expiring().unwrap() {}
     group.machine.take_events();
@@ -39,19 +39,19 @@ fn exists(group: &Group, key: u32) -> bool {
 }
 
 #[test]
-fn just_enough_keys_go() {
+fn evicts_just_enough_keys() {
     for policy in Policy::NAMES.split(", ").filter(|policy| *policy != "noeviction") {
         let mut group = filled(20_000, policy);
         let before = group.machine.size().unwrap();
         assert!(group.machine.excess() > 0 && evict(&mut group) > 0, "{policy}");
-        let left = group.machine.size().unwrap();
-        assert!(left <= 20_000 && left > 19_000, "{policy}: {left} of {before} bytes are left");
+        let after = group.machine.size().unwrap();
+        assert!(after <= 20_000 && after > 19_000, "{policy}: {after} of {before} bytes are left");
         let evicted = group.machine.evicted();
         let events = group.machine.take_events();
         assert_eq!(events.len() as u64, evicted);
         assert!(events.iter().all(|event| event.name == "evicted"));
-        let kept = (0..200).filter(|key| exists(&group, *key)).count() as u64;
-        assert_eq!(kept + evicted, 200);
+        let remaining = (0..200).filter(|key| exists(&group, *key)).count() as u64;
+        assert_eq!(remaining + evicted, 200);
         if policy.starts_with("volatile") {
             assert!((1..200).step_by(2).all(|key| exists(&group, key)), "{policy}");
         }
@@ -59,7 +59,7 @@ fn just_enough_keys_go() {
 }
 
 #[test]
-fn what_is_used_stays_and_what_ends_first_goes_first() {
+fn lru_and_ttl_policies_pick_right_victims() {
     let mut group = filled(u64::MAX, "allkeys-lru");
     let used = |key: &u32| key % 4 == 3;
     for key in (0..200).filter(used) {
@@ -79,12 +79,15 @@ fn what_is_used_stays_and_what_ends_first_goes_first() {
 
     let mut group = filled(20_000, "volatile-ttl");
     evict(&mut group);
-    let gone: Vec<u32> = (0..200).step_by(2).filter(|key| !exists(&group, *key)).collect();
-    assert!(gone.len() > 50 && gone.last() == Some(&(2 * (gone.len() as u32 - 1))), "{gone:?}");
+    let evicted: Vec<u32> = (0..200).step_by(2).filter(|key| !exists(&group, *key)).collect();
+    assert!(
+        evicted.len() > 50 && evicted.last() == Some(&(2 * (evicted.len() as u32 - 1))),
+        "{evicted:?}"
+    );
 }
 
 #[test]
-fn a_key_that_has_changed_stays_and_nothing_goes_without_a_policy() {
+fn modified_keys_and_noeviction_are_spared() {
     let mut group = filled(20_000, "allkeys-random");
     let victims = group.machine.victims().unwrap();
     let (key, _) = victims.first().unwrap().clone();
@@ -101,7 +104,7 @@ fn a_key_that_has_changed_stays_and_nothing_goes_without_a_policy() {
 }
 
 #[test]
-fn commands_that_need_memory_are_those_that_redis_refuses() {
+fn denyoom_commands_match_redis() {
     let needs = |line: &str| crate::support::group::write(line).needs_memory();
     for line in
         ["SET k v", "LPUSH l e", "HSET h f v", "APPEND k v", "SORT l STORE m", "XADD s * f v"]

@@ -6,7 +6,7 @@ use kontiki_kv::{RETRY_WINDOW_MAX_MS, Reply, Verdict};
 use crate::support::group::{Group, WINDOW, Write, bulk, done, write};
 
 #[test]
-fn a_retry_is_answered_from_the_record_and_has_no_effect() {
+fn retry_is_answered_from_record() {
     let mut group = Group::new();
     let incr = Write::new(1, 1, "INCR n");
     assert_eq!(group.write(incr.clone().proposal()), done(Reply::Integer(1)));
@@ -18,7 +18,7 @@ fn a_retry_is_answered_from_the_record_and_has_no_effect() {
 }
 
 #[test]
-fn both_copies_in_one_batch_are_one_write() {
+fn duplicates_in_one_batch_execute_once() {
     let mut group = Group::new();
     let append = Write::new(1, 1, "APPEND k ab");
     let copies = [append.clone().proposal(), append.proposal()];
@@ -30,7 +30,7 @@ fn both_copies_in_one_batch_are_one_write() {
 /// record is freed. The retry carries the original deadline, and must not be mistaken for a new
 /// write.
 #[test]
-fn a_retry_after_the_record_was_dropped_is_unknown_not_new() {
+fn retry_after_deadline_is_unknown() {
     let mut group = Group::new();
     let incr = Write::new(1, 5, "INCR n").low(5);
     assert_eq!(group.write(incr.clone().proposal()), done(Reply::Integer(1)));
@@ -42,7 +42,7 @@ fn a_retry_after_the_record_was_dropped_is_unknown_not_new() {
 
 /// Mark 6 frees record 5. A delayed copy of write 5 then arrives within its deadline.
 #[test]
-fn a_delayed_copy_below_the_low_mark_is_refused() {
+fn duplicate_below_low_mark_is_rejected() {
     let mut group = Group::new();
     let incr = Write::new(1, 5, "INCR n");
     assert_eq!(group.write(incr.clone().proposal()), done(Reply::Integer(1)));
@@ -53,7 +53,7 @@ fn a_delayed_copy_below_the_low_mark_is_refused() {
 
 /// As above, but the only later write is to another slot, and the replica restarts in between.
 #[test]
-fn a_low_mark_holds_on_every_slot_and_through_a_restart() {
+fn low_mark_spans_slots_and_restarts() {
     let mut group = Group::new();
     let incr = Write::new(1, 1, "INCR {a}n");
     group.write(incr.clone().proposal());
@@ -66,25 +66,27 @@ fn a_low_mark_holds_on_every_slot_and_through_a_restart() {
 /// Write 5 is delayed and never applied, and the mark of write 6 abandons it. Write 5 then arrives
 /// at the latest possible deadline.
 #[test]
-fn a_low_mark_is_kept_until_every_deadline_below_it_has_passed() {
+fn low_mark_outlives_earlier_deadlines() {
     let mut group = Group::new();
     let now = 500;
     let lost = Write::new(1, 5, "INCR n").deadline(now + RETRY_WINDOW_MAX_MS);
     let next = Write::new(1, 6, "SET k v").at(now).proposal();
     assert_eq!(group.write(next), done(Reply::Ok));
-    for stamp in [now, now + WINDOW + 1, now + RETRY_WINDOW_MAX_MS, now + RETRY_WINDOW_MAX_MS + 1] {
+    for timestamp in
+        [now, now + WINDOW + 1, now + RETRY_WINDOW_MAX_MS, now + RETRY_WINDOW_MAX_MS + 1]
+    {
         // Writes of other clients cause pages to be checkpointed and dead records to be freed.
         for other in 0..50 {
             let value = format!("SET {other} {}", "x".repeat(100));
-            group.write(Write::new(100 + other, 1, &value).at(stamp).proposal());
+            group.write(Write::new(100 + other, 1, &value).at(timestamp).proposal());
         }
-        assert_eq!(group.write(lost.clone().stamped(stamp).proposal()), Verdict::Unknown);
+        assert_eq!(group.write(lost.clone().stamped(timestamp).proposal()), Verdict::Unknown);
     }
     assert_eq!(group.query("GET n"), Reply::Nil);
 }
 
 #[test]
-fn a_deadline_that_has_passed_or_lies_too_far_ahead_is_refused() {
+fn rejects_past_or_distant_deadline() {
     let mut group = Group::new();
     group.tick(1_000);
     let with = |deadline| Write::new(1, 1, "INCR n").deadline(deadline).stamped(1_000).proposal();
@@ -97,18 +99,18 @@ fn a_deadline_that_has_passed_or_lies_too_far_ahead_is_refused() {
 }
 
 #[test]
-fn the_stamp_of_the_write_itself_counts_against_its_deadline() {
+fn own_timestamp_counts_against_deadline() {
     let mut group = Group::new();
     let late = Write::new(1, 1, "SET k v").deadline(5).stamped(6).proposal();
     assert_eq!(group.write(late), Verdict::Unknown);
-    assert_eq!(group.now(), 6, "the refused entry still moved the log time");
+    assert_eq!(group.now(), 6, "the rejected entry still advances log time");
 }
 
 /// Rule "fresh client ids". After a node restarts, a new connection reuses an old connection
 /// number. It must count as a different client, as must one on a node whose directory was
 /// reformatted.
 #[test]
-fn a_client_of_another_boot_or_directory_has_no_record_of_the_old_one() {
+fn new_boot_or_incarnation_is_new_client() {
     let mut group = Group::new();
     let old = Write::new(1, 1, "INCR n");
     assert_eq!(group.write(old.clone().proposal()), done(Reply::Integer(1)));
@@ -121,7 +123,7 @@ fn a_client_of_another_boot_or_directory_has_no_record_of_the_old_one() {
 }
 
 #[test]
-fn another_command_under_the_same_number_is_an_error_without_effect() {
+fn reused_seq_is_digest_mismatch() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET k first").proposal());
     let other = Write::new(1, 1, "SET k other").proposal();
@@ -130,7 +132,7 @@ fn another_command_under_the_same_number_is_an_error_without_effect() {
 }
 
 #[test]
-fn error_replies_are_remembered_too() {
+fn error_replies_are_recorded() {
     let mut group = Group::new();
     group.run("SET k text");
     let incr = Write::new(1, 1, "INCR k");
@@ -142,7 +144,7 @@ fn error_replies_are_remembered_too() {
 }
 
 #[test]
-fn parts_of_one_write_on_several_slots_have_a_record_each() {
+fn records_are_per_slot() {
     let mut group = Group::new();
     let part = |key: &str| Write::new(1, 1, &format!("DEL {key}")).proposal();
     group.run("SET {a}k v");
@@ -155,7 +157,7 @@ fn parts_of_one_write_on_several_slots_have_a_record_each() {
 
 /// A client that waits for its replies has a single record, whichever slots it writes to.
 #[test]
-fn each_write_frees_the_record_before() {
+fn write_frees_previous_record() {
     let mut group = Group::new();
     for seq in 1..=50 {
         group.write(Write::new(1, seq, &format!("SET key{seq} v")).proposal());
@@ -169,7 +171,7 @@ fn each_write_frees_the_record_before() {
 }
 
 #[test]
-fn a_long_reply_is_remembered_word_for_word_and_freed() {
+fn long_reply_is_recorded_and_freed() {
     let mut group = Group::new();
     let long: &'static str = "x".repeat(100_000).leak();
     group.write(Write::new(2, 1, &format!("SET k {long}")).proposal());
@@ -178,14 +180,14 @@ fn a_long_reply_is_remembered_word_for_word_and_freed() {
     assert_eq!(group.apply(&both), [done(bulk(long)), done(bulk(long))]);
     let mut group = Group { machine: group.reopened(), log: Vec::new() };
     assert_eq!(group.write(swap.proposal()), done(bulk(long)));
-    let held = stored_bytes(&group);
+    let bytes_before = stored_bytes(&group);
     group.write(Write::new(1, 2, "SET other v").proposal());
-    assert!(held > long.len());
+    assert!(bytes_before > long.len());
     assert!(stored_bytes(&group) < 2_000, "{}", stored_bytes(&group));
 }
 
 #[test]
-fn a_long_reply_goes_when_its_deadline_passes_although_the_client_is_silent() {
+fn long_reply_is_freed_after_deadline() {
     let mut group = Group::new();
     group.run(&format!("SET k {}", "x".repeat(100_000)));
     group.write(Write::new(1, 1, "SET k short GET").proposal());
@@ -200,7 +202,7 @@ fn a_long_reply_goes_when_its_deadline_passes_although_the_client_is_silent() {
 /// The engine rejects keys of 64 KiB or more. A failed commit would stop every replica, since the
 /// entry is in all their logs.
 #[test]
-fn a_key_too_long_for_an_engine_is_an_error_reply() {
+fn oversized_key_is_an_error_reply() {
     let mut group = Group::new();
     let key = "k".repeat(kontiki_kv::KEY_BYTES_MAX + 1);
     assert!(matches!(group.run(&format!("SET {key} v")), Reply::Error(_)));
@@ -212,7 +214,7 @@ fn a_key_too_long_for_an_engine_is_an_error_reply() {
 
 /// A nil `EXEC` reply is recorded like any other (rules "connection order" and "key versions").
 #[test]
-fn a_null_exec_is_recorded() {
+fn nil_exec_reply_is_recorded() {
     let mut group = Group::new();
     let version = group.version("k");
     group.run("SET k changed");
@@ -224,7 +226,7 @@ fn a_null_exec_is_recorded() {
     let exec = Write::of(1, 1, slot, &exec);
     assert_eq!(group.write(exec.clone().proposal()), done(Reply::NilArray));
     let set = Write::new(1, 2, "SET k later").low(1).after(1).proposal();
-    assert_eq!(group.write(set), done(Reply::Ok), "the write after it finds it done");
+    assert_eq!(group.write(set), done(Reply::Ok), "its successor finds its record");
     assert_eq!(group.write(exec.proposal()), done(Reply::NilArray));
     assert_eq!(group.query("GET k"), bulk("later"));
 }

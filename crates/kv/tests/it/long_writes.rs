@@ -12,7 +12,7 @@ fn takes_long(group: &Group, write: &Command) -> bool {
 }
 
 #[test]
-fn a_write_takes_long_if_it_goes_through_large_values() {
+fn writes_over_large_values_take_long() {
     let mut group = Group::new();
     let elements: Vec<String> = (0..40_000).map(|number| format!("element:{number}")).collect();
     group.run(&format!("SADD large {}", elements.join(" ")));
@@ -66,7 +66,7 @@ fn a_write_takes_long_if_it_goes_through_large_values() {
 }
 
 #[test]
-fn only_a_tick_with_many_due_keys_expires_many() {
+fn detects_mass_expiry_tick() {
     let mut group = Group::new();
     group.run("SET early value PXAT 10");
     (0..100).for_each(|key| drop(group.run(&format!("SET key:{key} value PXAT 20"))));

@@ -1,11 +1,10 @@
 //! End-to-end slot migration between the machines of two groups, using `OwnedSlots`, a controller
 //! and the migration drivers of `kontiki-shard`.
 
+mod keyspace;
 mod large;
 
 use bytes::Bytes;
-use kontiki_kv::command::keyspace::Scan;
-use kontiki_kv::command::{Read, ScanPosition};
 use kontiki_kv::{
     BadBytes, Body, Gate, Import, Machine, MachineError, MemStore, Outcome, Proposal, QueryAnswer,
     Reply, SlotOwnership, SlotRows, Verdict,
@@ -26,12 +25,12 @@ struct Keeper(OwnedSlots);
 
 impl Keeper {
     fn read(
-        first: OwnedSlots,
+        initial: OwnedSlots,
     ) -> impl FnOnce(Option<Bytes>) -> Result<Box<dyn SlotOwnership>, BadBytes> {
         |state| match state {
-            None => Ok(Box::new(Self(first))),
+            None => Ok(Box::new(Self(initial))),
             Some(state) => match OwnedSlots::from_bytes(&state) {
-                Ok(holdings) => Ok(Box::new(Self(holdings))),
+                Ok(owned_slots) => Ok(Box::new(Self(owned_slots))),
                 Err(error) => Err(BadBytes::new(error.to_string())),
             },
         }
@@ -59,7 +58,7 @@ impl SlotOwnership for Keeper {
         _: &Bytes,
         _: &mut dyn SlotRows,
     ) -> Result<Bytes, BadBytes> {
-        Err(BadBytes::new("no call is made"))
+        Err(BadBytes::new("unexpected call"))
     }
 
     fn query(&self, _: &Bytes, _: LogTime) -> Bytes {
@@ -127,8 +126,8 @@ impl SlotData for Rows<'_> {
     }
 
     fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Sums {
-        let sums = self.0.staged_sums(&list(slots), life(incarnation));
-        Sums { keys: sums.keys, rows: sums.rows, records: sums.records }
+        let checksums = self.0.staged_sums(&list(slots), life(incarnation));
+        Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records }
     }
 
     fn activate(&mut self, slots: &SlotSet, incarnation: SlotIncarnation, time: LogTime) {
@@ -186,8 +185,8 @@ impl Group {
         self.machine.query(&read(request), self.machine.log_time()).unwrap()
     }
 
-    fn tick(&mut self, stamp: u64) {
-        self.apply(&Proposal::tick(LogTime(stamp)));
+    fn tick(&mut self, timestamp: u64) {
+        self.apply(&Proposal::tick(LogTime(timestamp)));
     }
 
     /// Simulates a leader change to a machine that has restarted or installed a snapshot.
@@ -210,23 +209,26 @@ impl Group {
     /// Checks the running count of expiring keys against a full scan.
     fn compare_key_counts(&mut self) {
         while self.machine.count_expiring().unwrap() {}
-        let mut read = open(self.machine.store().clone(), &self.first);
-        while read.count_expiring().unwrap() {}
-        assert_eq!(self.machine.key_counts().unwrap(), read.key_counts().unwrap());
+        let mut reopened = open(self.machine.store().clone(), &self.first);
+        while reopened.count_expiring().unwrap() {}
+        assert_eq!(self.machine.key_counts().unwrap(), reopened.key_counts().unwrap());
     }
 
     /// Advances the cached checksums of migrating slots, and checks them against a full scan.
     fn count(&mut self, slots: &SlotSet) {
         let slots = list(slots);
         let is_counted = self.machine.tally(&slots, 100).unwrap();
-        let read = open(self.machine.store().clone(), &self.first);
+        let reopened = open(self.machine.store().clone(), &self.first);
         if is_counted {
             self.counted += 1;
-            assert_eq!(self.machine.live_sums(&slots).unwrap(), read.live_sums(&slots).unwrap());
+            assert_eq!(
+                self.machine.live_sums(&slots).unwrap(),
+                reopened.live_sums(&slots).unwrap()
+            );
         }
         let after = Index(self.machine.applied().index.0.saturating_sub(3));
-        let kept = self.machine.export_changes(&slots, after, 1 << 20).unwrap();
-        assert_eq!(kept, read.export_changes(&slots, after, 1 << 20).unwrap());
+        let cached = self.machine.export_changes(&slots, after, 1 << 20).unwrap();
+        assert_eq!(cached, reopened.export_changes(&slots, after, 1 << 20).unwrap());
     }
 
     /// Runs garbage collection to completion, and returns the number of remaining data and
@@ -238,15 +240,15 @@ impl Group {
     }
 }
 
-fn open(store: MemStore, first: &OwnedSlots) -> Machine<MemStore> {
-    Machine::open(store).unwrap().with_steward(Keeper::read(first.clone())).unwrap()
+fn open(store: MemStore, initial: &OwnedSlots) -> Machine<MemStore> {
+    Machine::open(store).unwrap().with_steward(Keeper::read(initial.clone())).unwrap()
 }
 
 /// Exposes a source's rows to its migration driver.
 struct Out<'a>(&'a Machine<MemStore>);
 
 fn piece(piece: kontiki_kv::SlotPiece) -> Piece {
-    let next = piece.next.map_or(Cursor::Done, |place| Cursor::At { place });
+    let next = piece.next.map_or(Cursor::Done, |position| Cursor::At { place: position });
     Piece { payload: piece.payload, next }
 }
 
@@ -261,24 +263,34 @@ impl SourceData for Out<'_> {
         self.0.log_time()
     }
 
-    fn rows(&self, slots: &SlotSet, from: &Bytes, most: usize) -> Result<Piece, MachineError> {
-        self.0.export_rows(&list(slots), from, most).map(piece)
+    fn rows(&self, slots: &SlotSet, from: &Bytes, bytes_max: usize) -> Result<Piece, MachineError> {
+        self.0.export_rows(&list(slots), from, bytes_max).map(piece)
     }
 
-    fn changes(&self, slots: &SlotSet, after: Index, most: usize) -> Result<Changes, MachineError> {
-        let found = self.0.export_changes(&list(slots), after, most)?;
-        let left_bytes = found.left_keys.saturating_mul(found.bytes_per_key);
-        let (payload, upto) = (found.payload, found.upto);
-        Ok(Changes { payload, upto, left_bytes, has_overflown: found.left_keys == u64::MAX })
+    fn changes(
+        &self,
+        slots: &SlotSet,
+        after: Index,
+        bytes_max: usize,
+    ) -> Result<Changes, MachineError> {
+        let changes = self.0.export_changes(&list(slots), after, bytes_max)?;
+        let left_bytes = changes.left_keys.saturating_mul(changes.bytes_per_key);
+        let (payload, upto) = (changes.payload, changes.upto);
+        Ok(Changes { payload, upto, left_bytes, has_overflown: changes.left_keys == u64::MAX })
     }
 
-    fn closing(&self, slots: &SlotSet, from: &Bytes, most: usize) -> Result<Piece, MachineError> {
-        self.0.export_closing(&list(slots), from, most).map(piece)
+    fn closing(
+        &self,
+        slots: &SlotSet,
+        from: &Bytes,
+        bytes_max: usize,
+    ) -> Result<Piece, MachineError> {
+        self.0.export_closing(&list(slots), from, bytes_max).map(piece)
     }
 
     fn live_sums(&self, slots: &SlotSet) -> Result<Sums, MachineError> {
-        let sums = self.0.live_sums(&list(slots))?;
-        Ok(Sums { keys: sums.keys, rows: sums.rows, records: sums.records })
+        let checksums = self.0.live_sums(&list(slots))?;
+        Ok(Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records })
     }
 }
 
@@ -322,32 +334,32 @@ impl Cluster {
 
     fn found(&self, id: MoveId) -> Option<Move> {
         match self.controller.answer(id) {
-            MoveAnswer::UnderWay(found) => Some(found),
+            MoveAnswer::UnderWay(migration) => Some(migration),
             _ => None,
         }
     }
 
     /// Runs the next step of the source or the target. Returns false if there is none.
     fn step(&mut self, id: MoveId, is_source: bool) -> bool {
-        let Some(found) = self.found(id) else { return false };
+        let Some(migration) = self.found(id) else { return false };
         let number = |group: Option<GroupRef>| usize::from(group.unwrap().id == GroupId(2));
-        let (source, target) = (number(found.from), number(Some(found.to)));
+        let (source, target) = (number(migration.from), number(Some(migration.to)));
         let next = if is_source {
-            self.groups[source].count(&found.slots);
-            let status = self.status(&found, target);
+            self.groups[source].count(&migration.slots);
+            let status = self.status(&migration, target);
             source_step(&Source {
                 holdings: &self.groups[source].holdings(),
                 data: &Out(&self.groups[source].machine),
                 term: Term(self.groups[source].term),
                 clock: self.clock,
-                found: &found,
+                found: &migration,
                 target: Some(&status),
                 is_late: false,
                 limits: self.limits,
             })
             .unwrap()
         } else {
-            target_step(&self.groups[target].holdings(), &found)
+            target_step(&self.groups[target].holdings(), &migration)
         };
         match next {
             Step::Propose(command) | Step::Send(command) => {
@@ -361,23 +373,23 @@ impl Cluster {
         true
     }
 
-    fn status(&self, found: &Move, target: usize) -> ImportStatus {
+    fn status(&self, migration: &Move, target: usize) -> ImportStatus {
         let group = &self.groups[target];
-        group.holdings().status(found.tag, &found.slots, group.machine.log_time())
+        group.holdings().status(migration.tag, &migration.slots, group.machine.log_time())
     }
 
-    /// Runs a migration to completion, calling `meanwhile` between steps.
-    fn carry_out(&mut self, id: MoveId, mut meanwhile: impl FnMut(&mut Self, usize)) {
+    /// Runs a migration to completion, calling `between_steps` between steps.
+    fn carry_out(&mut self, id: MoveId, mut between_steps: impl FnMut(&mut Self, usize)) {
         for number in 0.. {
-            assert!(number < 10_000, "the move comes to no end: {:?}", self.found(id));
-            let goes_on = self.step(id, true) | self.step(id, false);
-            if !goes_on {
+            assert!(number < 10_000, "the migration does not finish: {:?}", self.found(id));
+            let progressed = self.step(id, true) | self.step(id, false);
+            if !progressed {
                 break;
             }
             if number % 16 == 0 {
                 self.groups.iter_mut().for_each(Group::compare_key_counts);
             }
-            meanwhile(self, number);
+            between_steps(self, number);
         }
         assert_eq!(self.found(id), None);
     }
@@ -401,7 +413,7 @@ fn integer(number: i64) -> Verdict {
 }
 
 #[test]
-fn everything_of_a_slot_arrives_and_nothing_stays() {
+fn migrates_all_slot_state() {
     let mut cluster = Cluster::new();
     let [first, _] = &mut cluster.groups;
     first.tick(1_000);
@@ -423,7 +435,7 @@ fn everything_of_a_slot_arrives_and_nothing_stays() {
     let id = cluster.plan(slots_of("{k}"), 1);
     cluster.carry_out(id, |_, _| {});
     let [first, second] = &mut cluster.groups;
-    assert!(first.counted > 0, "what leaves was never counted whole");
+    assert!(first.counted > 0, "the cached checksums were never complete");
     assert_eq!(second.query("GET {k}42"), bulk("value-42"));
     assert_eq!(second.query("PTTL {k}ttl"), QueryAnswer::Reply(Reply::Integer(5_000)));
     assert_eq!(second.query("DBSIZE"), QueryAnswer::Reply(Reply::Integer(103)));
@@ -445,7 +457,7 @@ fn everything_of_a_slot_arrives_and_nothing_stays() {
 }
 
 #[test]
-fn writes_and_changes_of_leaders_at_every_step_lose_and_double_nothing() {
+fn writes_are_exactly_once_across_leader_changes() {
     // Try a leader change at each step, by restart or by snapshot, and a run without one.
     for (changes_at, by_snapshot) in (0..40).flat_map(|at| [(at, false), (at, true)]) {
         let mut cluster = Cluster::new();
@@ -504,34 +516,34 @@ fn writes_and_changes_of_leaders_at_every_step_lose_and_double_nothing() {
 }
 
 #[test]
-fn an_attempt_given_up_leaves_the_source_as_it_was_and_the_target_empty() {
-    for given_up_at in 0..12 {
+fn aborted_attempt_leaves_one_owner() {
+    for aborted_at in 0..12 {
         let mut cluster = Cluster::new();
         for number in 0..5 {
             cluster.groups[0].run(number + 10, &format!("SET {{k}}{number} v PX 60000"));
         }
         let id = cluster.plan(slots_of("{k}"), 1);
         cluster.carry_out(id, |cluster, number| {
-            if let Some(found) = cluster.found(id).filter(|_| number == given_up_at) {
+            if let Some(migration) = cluster.found(id).filter(|_| number == aborted_at) {
                 let then = if number % 2 == 0 { Then::Cancel } else { Then::Retry };
-                cluster.decide(Op::Abort { tag: found.tag, then, why: Why::Asked });
+                cluster.decide(Op::Abort { tag: migration.tag, then, why: Why::Asked });
             }
         });
         let owner = cluster.controller.configuration().owner(Slot::of(b"{k}")).unwrap();
         let owner = owner.0 as usize - 1;
         let answer = cluster.groups[owner].query("MGET {k}0 {k}1 {k}2 {k}3 {k}4");
         let v = Reply::Bulk(Bytes::from_static(b"v"));
-        assert_eq!(answer, QueryAnswer::Reply(Reply::Array(vec![v; 5])), "at {given_up_at}");
-        assert_eq!(cluster.groups[1 - owner].rows_left(), 0, "at {given_up_at}");
-        assert_eq!(cluster.groups[owner].rows_left(), 5, "at {given_up_at}");
+        assert_eq!(answer, QueryAnswer::Reply(Reply::Array(vec![v; 5])), "at {aborted_at}");
+        assert_eq!(cluster.groups[1 - owner].rows_left(), 0, "at {aborted_at}");
+        assert_eq!(cluster.groups[owner].rows_left(), 5, "at {aborted_at}");
         cluster.groups[owner].tick(60_000);
         cluster.groups[owner].tick(60_001);
-        assert_eq!(cluster.groups[owner].rows_left(), 0, "at {given_up_at}");
+        assert_eq!(cluster.groups[owner].rows_left(), 0, "at {aborted_at}");
     }
 }
 
 #[test]
-fn a_flush_at_either_side_empties_what_it_should() {
+fn flush_on_source_or_target() {
     for flushed_at in 0..14 {
         for side in 0..2 {
             let mut cluster = Cluster::new();
@@ -568,7 +580,7 @@ fn a_flush_at_either_side_empties_what_it_should() {
 }
 
 #[test]
-fn what_falls_due_on_the_way_expires_at_the_target() {
+fn staged_key_expires_at_target() {
     let mut cluster = Cluster::new();
     cluster.groups[0].run(10, "SET {k} v PX 1000");
     cluster.groups[0].tick(900);
@@ -583,7 +595,7 @@ fn what_falls_due_on_the_way_expires_at_the_target() {
 }
 
 #[test]
-fn versions_go_on_where_they_were() {
+fn key_versions_survive_migration() {
     let mut cluster = Cluster::new();
     cluster.groups[0].run(10, "SET {k} 1");
     let version = |cluster: &Cluster, group: usize| {
@@ -597,14 +609,14 @@ fn versions_go_on_where_they_were() {
     assert_eq!(version(&cluster, 1), before);
     cluster.groups[1].run(11, "SET {k} 1");
     assert_ne!(version(&cluster, 1), before);
-    let there = version(&cluster, 1);
+    let migrated = version(&cluster, 1);
     let id = cluster.plan(slots_of("{k}"), 0);
     cluster.carry_out(id, |_, _| {});
-    assert_eq!(version(&cluster, 0), there);
+    assert_eq!(version(&cluster, 0), migrated);
 }
 
 #[test]
-fn a_target_that_is_ahead_in_log_time_is_refused_by_name() {
+fn rejects_target_with_clock_skew() {
     let mut cluster = Cluster::new();
     cluster.groups[1].tick(5_000);
     let id = cluster.plan(slots_of("{k}"), 1);
@@ -614,11 +626,11 @@ fn a_target_that_is_ahead_in_log_time_is_refused_by_name() {
             return;
         }
     }
-    panic!("the move is not cancelled");
+    panic!("the migration is not cancelled");
 }
 
 #[test]
-fn a_source_that_was_idle_is_not_taken_for_one_that_is_behind() {
+fn idle_source_is_not_clock_skew() {
     let mut cluster = Cluster::new();
     cluster.groups[0].run(10, "SET {k} v PX 9000");
     cluster.groups[1].tick(5_000);
@@ -628,220 +640,10 @@ fn a_source_that_was_idle_is_not_taken_for_one_that_is_behind() {
     assert_eq!(cluster.groups[1].query("GET {k}"), bulk("v"));
 }
 
-type Ranges = Vec<(Slot, Slot)>;
-
-fn all_slots() -> Ranges {
-    SlotSet::all().ranges().collect()
-}
-
-/// Splits a group's reply to a whole-keyspace command into its result and the slots left for other
-/// groups.
-fn part(reply: Reply) -> (Reply, Ranges) {
-    let Reply::Array(parts) = reply else { panic!("{reply:?}") };
-    let [first, Reply::Array(left)] = &parts[..] else { panic!("{parts:?}") };
-    let slot = |number: &Reply| match number {
-        Reply::Integer(number) => Slot::new(*number as u16).unwrap(),
-        other => panic!("{other:?}"),
-    };
-    (first.clone(), left.chunks_exact(2).map(|pair| (slot(&pair[0]), slot(&pair[1]))).collect())
-}
-
-impl Cluster {
-    /// Reads all slots, passing each group the slots that the previous one did not serve. Returns
-    /// `None` if a slot is frozen, so that the read would wait.
-    fn read_all(&self, read: impl Fn(Ranges) -> Read) -> Option<Vec<Reply>> {
-        let mut left = all_slots();
-        let mut answers = Vec::new();
-        for group in &self.groups {
-            if left.is_empty() {
-                break;
-            }
-            match group.machine.query(&read(left.clone()), group.machine.log_time()).unwrap() {
-                QueryAnswer::Reply(reply) => {
-                    let (answer, rest) = part(reply);
-                    answers.push(answer);
-                    left = rest;
-                }
-                QueryAnswer::Closed { .. } => return None,
-                QueryAnswer::Due => panic!("no key is due"),
-            }
-        }
-        left.is_empty().then_some(answers)
-    }
-
-    fn count(&self) -> Option<i64> {
-        let counts = self.read_all(|slots| Read::CountSlots { slots })?;
-        let number = |reply| match reply {
-            Reply::Integer(number) => number,
-            other => panic!("{other:?}"),
-        };
-        Some(counts.into_iter().map(number).sum())
-    }
-
-    fn keys(&self) -> Option<Vec<Bytes>> {
-        let parts = self
-            .read_all(|slots| Read::KeysOfSlots { slots, pattern: None, limit: u64::MAX })?
-            .into_iter();
-        let mut keys: Vec<Bytes> = parts.flat_map(bulks).collect();
-        keys.sort();
-        Some(keys)
-    }
-
-    /// Runs a full `SCAN`, sending each step to the owner of the cursor's slot.
-    fn scan(&self, count: u64) -> Option<Vec<Bytes>> {
-        let mut keys = Vec::new();
-        let mut from = ScanPosition::START;
-        loop {
-            let scan = Scan { from, pattern: None, count, other_type: false }.into();
-            let mut answers = self
-                .groups
-                .iter()
-                .map(|group| group.machine.query(&scan, group.machine.log_time()).unwrap());
-            let reply = answers.find_map(|answer| match answer {
-                QueryAnswer::Reply(Reply::Array(parts)) => Some(parts),
-                _ => None,
-            })?;
-            let [Reply::Bulk(cursor), found] = &reply[..] else { panic!("{reply:?}") };
-            keys.extend(bulks(found.clone()));
-            match std::str::from_utf8(cursor).unwrap().parse().unwrap() {
-                0 => break,
-                cursor => from = ScanPosition::from_cursor(cursor),
-            }
-        }
-        keys.sort();
-        Some(keys)
-    }
-
-    /// Makes one attempt to flush the remaining slots. `seq` numbers this client's writes.
-    fn flush(&mut self, left: Ranges, seq: &mut u64) -> Ranges {
-        let mut left = left;
-        for group in &mut self.groups {
-            let Some((home, _)) = left.first().copied() else { break };
-            *seq += 1;
-            let flush = kontiki_kv::command::Write::FlushSlots { slots: left.clone() };
-            let now = group.machine.log_time().0;
-            match group.write(&Write::of(77, *seq, home, &flush).at(now)) {
-                Verdict::Done(reply) => {
-                    let (answer, rest) = part(reply);
-                    assert_eq!(answer, Reply::Ok);
-                    left = rest;
-                }
-                Verdict::Closed { .. } => {}
-                other => panic!("{other:?}"),
-            }
-        }
-        left
-    }
-}
-
-fn bulks(reply: Reply) -> Vec<Bytes> {
-    let Reply::Array(items) = reply else { panic!("{reply:?}") };
-    let bulk = |item| match item {
-        Reply::Bulk(bytes) => bytes,
-        other => panic!("{other:?}"),
-    };
-    items.into_iter().map(bulk).collect()
-}
-
-#[test]
-fn every_key_is_counted_listed_and_scanned_once_at_every_step_of_a_move() {
-    let mut cluster = Cluster::new();
-    let mut names: Vec<Bytes> = Vec::new();
-    for number in 0..40 {
-        let key = if number % 2 == 0 { format!("{{k}}{number}") } else { format!("o{number}") };
-        cluster.groups[0].run(number + 10, &format!("SET {key} v"));
-        names.push(key.into());
-    }
-    names.sort();
-    let (mut seen, mut waited) = (0, 0);
-    for round in 0..2 {
-        let id = cluster.plan(slots_of("{k}"), 1 - round);
-        cluster.carry_out(id, |cluster, _| {
-            match cluster.count() {
-                Some(count) => {
-                    assert_eq!(count, 40);
-                    seen += 1;
-                }
-                None => waited += 1,
-            }
-            for keys in [cluster.keys(), cluster.scan(7)].into_iter().flatten() {
-                assert_eq!(keys, names);
-            }
-        });
-        assert_eq!((cluster.count(), cluster.keys()), (Some(40), Some(names.clone())));
-        assert_eq!(cluster.scan(1), Some(names.clone()));
-    }
-    assert!(seen > 4 && waited > 0, "{seen} {waited}");
-}
-
-#[test]
-fn a_flush_during_a_move_leaves_nothing_from_before_it_and_takes_nothing_from_after_it() {
-    for begins_at in 0..20 {
-        let mut cluster = Cluster::new();
-        for number in 0..20 {
-            cluster.groups[0].run(number + 10, &format!("SET {{k}}{number} v"));
-            cluster.groups[0].run(number + 50, &format!("SET o{number} v PX 100000"));
-        }
-        let (mut seq, mut left, mut done) = (0, all_slots(), false);
-        let id = cluster.plan(slots_of("{k}"), 1);
-        cluster.carry_out(id, |cluster, number| {
-            if number < begins_at || done {
-                return;
-            }
-            left = cluster.flush(std::mem::take(&mut left), &mut seq);
-            if left.is_empty() {
-                done = true;
-                assert_eq!(cluster.count().unwrap_or(0), 0, "begun at {begins_at}");
-                // These writes start after the flush was acknowledged, so they must survive.
-                cluster.groups[0].run(900, "SET o-after v");
-                for group in &mut cluster.groups {
-                    let now = group.machine.log_time().0;
-                    group.write(&Write::new(901, 1, "SET {k}after v").at(now));
-                }
-            }
-        });
-        while !left.is_empty() {
-            left = cluster.flush(left, &mut seq);
-        }
-        if !done {
-            cluster.groups[0].run(900, "SET o-after v");
-            cluster.groups[1].run(901, "SET {k}after v");
-        }
-        assert_eq!(cluster.keys().unwrap(), ["o-after", "{k}after"], "begun at {begins_at}");
-        let rows = cluster.groups.each_mut().map(Group::rows_left);
-        assert_eq!(rows[0] + rows[1], 2, "begun at {begins_at}");
-    }
-}
-
-#[test]
-fn a_part_that_is_asked_where_its_first_slot_is_not_is_sent_elsewhere() {
-    let mut cluster = Cluster::new();
-    let id = cluster.plan(slots_of("{k}"), 1);
-    cluster.carry_out(id, |_, _| {});
-    let slot = Slot::of(b"k");
-    let [first, second] = &mut cluster.groups;
-    let count = Read::CountSlots { slots: vec![(slot, slot)] };
-    let away = QueryAnswer::Closed { slot, gate: Gate::Away };
-    assert_eq!(first.machine.query(&count, LogTime(0)).unwrap(), away);
-    let from = ScanPosition::start_of(slot);
-    let scan = Scan { from, pattern: None, count: 10, other_type: false }.into();
-    assert_eq!(first.machine.query(&scan, LogTime(0)).unwrap(), away);
-    let flush = kontiki_kv::command::Write::FlushSlots { slots: all_slots() };
-    let first_slot = Slot::default();
-    let part = Write::of(77, 1, first_slot, &flush).at(0);
-    let away = Verdict::Closed { slot: first_slot, gate: Gate::Away };
-    assert_eq!(second.write(&part), away);
-    // The record is in the first slot, so a retry gets the same reply and flushes nothing.
-    let answer = first.write(&part);
-    first.run(10, "SET o v");
-    assert_eq!(first.write(&part), answer);
-    assert_eq!(first.query("GET o"), bulk("v"));
-}
-
 /// Golden version 1 snapshots of the source and the target between freeze and commit, when they
 /// contain every kind of item. Set `KONTIKI_REWRITE=1` to regenerate them.
 #[test]
-fn snapshots_of_version_1_are_read() {
+fn reads_version_1_snapshots() {
     let mut cluster = Cluster::new();
     cluster.groups[0].tick(1_000);
     cluster.groups[0].run(10, &format!("SET {{k}}long {}", "x".repeat(400)));
@@ -858,7 +660,10 @@ fn snapshots_of_version_1_are_read() {
             let key = format!("SET {{k}}{number} v PX 60000");
             cluster.groups[0].write(&Write::new(number, 1, &key).at(1_000));
         }
-        assert!(cluster.step(id, true) | cluster.step(id, false), "the move came to its end");
+        assert!(
+            cluster.step(id, true) | cluster.step(id, false),
+            "the migration finished too early"
+        );
     }
     assert!(has(&cluster.groups[0], 0x43) && has(&cluster.groups[1], 0x40));
     for (group, side) in cluster.groups.iter().zip(["source", "target"]) {

@@ -7,7 +7,7 @@ use crate::support::group::{Group, WINDOW, Write, bulk, done};
 /// `SET k 1` and `SET k 2` are pipelined, and the first is rejected once and retried. Without the
 /// rule, the final value would be 1.
 #[test]
-fn a_write_whose_predecessor_is_missing_is_sent_back() {
+fn missing_predecessor_defers_write() {
     let mut group = Group::new();
     let first = Write::new(1, 1, "SET k 1").low(1);
     let second = Write::new(1, 2, "SET k 2").low(1).after(1);
@@ -20,15 +20,15 @@ fn a_write_whose_predecessor_is_missing_is_sent_back() {
 }
 
 #[test]
-fn a_predecessor_below_the_low_mark_was_answered() {
+fn predecessor_below_low_mark_is_complete() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET k 1").proposal());
     let third = Write::new(1, 3, "SET k 3").low(3).after(2).proposal();
-    assert_eq!(group.write(third), done(Reply::Ok), "its own low mark says so");
+    assert_eq!(group.write(third), done(Reply::Ok), "the low mark covers the predecessor");
 }
 
 #[test]
-fn a_predecessor_on_another_slot_does_not_do() {
+fn predecessor_must_be_on_same_slot() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET {a}k v").low(1).proposal());
     let second = Write::new(1, 2, "SET {b}k v").low(1).after(1).proposal();
@@ -36,14 +36,14 @@ fn a_predecessor_on_another_slot_does_not_do() {
 }
 
 #[test]
-fn a_whole_pipeline_in_one_batch_takes_effect_in_order() {
+fn pipeline_in_one_batch_applies_in_order() {
     let mut group = Group::new();
     let sent = |seq: u64| {
         let write = Write::new(1, seq, &format!("APPEND k {seq}")).low(1);
         if seq == 1 { write.proposal() } else { write.after(seq - 1).proposal() }
     };
-    let jumbled: Vec<_> = [2, 1, 2, 3, 5, 4, 5].into_iter().map(sent).collect();
-    let verdicts = group.apply(&jumbled);
+    let shuffled: Vec<_> = [2, 1, 2, 3, 5, 4, 5].into_iter().map(sent).collect();
+    let verdicts = group.apply(&shuffled);
     let sent_back = verdicts.iter().filter(|verdict| **verdict == Verdict::SentBack).count();
     assert_eq!(sent_back, 2);
     assert_eq!(group.query("GET k"), bulk("12345"));
@@ -52,7 +52,7 @@ fn a_whole_pipeline_in_one_batch_takes_effect_in_order() {
 /// The predecessor was never acknowledged, and its record expired with its deadline. Whether it
 /// executed is unknown, so this write is deferred until its own deadline rejects it.
 #[test]
-fn a_predecessor_forgotten_by_its_deadline_is_missing() {
+fn expired_predecessor_counts_as_missing() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET k 1").low(1).proposal());
     let second = Write::new(1, 2, "SET k 2").low(1).after(1).at(WINDOW + 1);
@@ -62,7 +62,7 @@ fn a_predecessor_forgotten_by_its_deadline_is_missing() {
 }
 
 #[test]
-fn a_write_that_is_sent_back_still_raises_the_low_mark() {
+fn deferred_write_raises_low_mark() {
     let mut group = Group::new();
     let first = Write::new(1, 1, "INCR n").low(1);
     group.write(first.clone().proposal());

@@ -57,10 +57,10 @@ impl SlotOwnership for OneSlot {
     }
 
     fn gate(&self, slot: Slot) -> Gate {
-        let is_meant = self.0[1..] == slot.get().to_be_bytes();
+        let is_target = self.0[1..] == slot.get().to_be_bytes();
         match self.0[0] {
-            1 if is_meant => Gate::Frozen,
-            2 if is_meant => Gate::Away,
+            1 if is_target => Gate::Frozen,
+            2 if is_target => Gate::Away,
             _ => Gate::Open,
         }
     }
@@ -89,10 +89,10 @@ fn stewarded(store: MemStore) -> Machine<MemStore> {
     Machine::open(store).unwrap().with_steward(OneSlot::read).unwrap()
 }
 
-fn gate(gate: u8, key: &str, stamp: u64) -> Proposal {
+fn gate(gate: u8, key: &str, timestamp: u64) -> Proposal {
     let [high, low] = Slot::of(key.as_bytes()).get().to_be_bytes();
     let body = Body::Slots(Bytes::copy_from_slice(&[gate, high, low]));
-    Proposal { stamp: LogTime(stamp), body }
+    Proposal { stamp: LogTime(timestamp), body }
 }
 
 fn closed(key: &str, gate: Gate) -> Verdict {
@@ -100,17 +100,17 @@ fn closed(key: &str, gate: Gate) -> Verdict {
 }
 
 #[test]
-fn a_write_on_its_way_has_no_effect_once_the_slot_is_closed() {
-    for (number, found) in [(1, Gate::Frozen), (2, Gate::Away)] {
+fn in_flight_write_is_rejected_by_closed_slot() {
+    for (number, expected) in [(1, Gate::Frozen), (2, Gate::Away)] {
         let mut group = group();
         group.run("SET k 1");
         let incr = Write::new(7, 1, "INCR k");
         // Both were proposed while the slot was open, and are applied in one batch.
         let verdicts = group.apply(&[gate(number, "k", 0), incr.clone().proposal()]);
-        assert_eq!(verdicts, [closed("k", found)]);
+        assert_eq!(verdicts, [closed("k", expected)]);
         let other = Write::new(8, 1, "INCR other").proposal();
         assert_eq!(group.write(other), Verdict::Done(Reply::Integer(1)));
-        let answer = QueryAnswer::Closed { slot: Slot::of(b"k"), gate: found };
+        let answer = QueryAnswer::Closed { slot: Slot::of(b"k"), gate: expected };
         assert_eq!(group.query_at("GET k", 0), answer);
         // Once the slot is served again, the same write executes, since it had no effect before.
         group.apply(&[gate(0, "k", 0)]);
@@ -121,7 +121,7 @@ fn a_write_on_its_way_has_no_effect_once_the_slot_is_closed() {
 }
 
 #[test]
-fn also_a_retry_waits_for_its_slot_whatever_its_record() {
+fn retry_is_rejected_by_closed_slot() {
     let mut group = group();
     let incr = Write::new(7, 1, "INCR k").proposal();
     assert_eq!(group.write(incr.clone()), Verdict::Done(Reply::Integer(1)));
@@ -131,7 +131,7 @@ fn also_a_retry_waits_for_its_slot_whatever_its_record() {
 }
 
 #[test]
-fn one_closed_slot_closes_a_command_over_several() {
+fn one_closed_slot_blocks_multi_key_command() {
     let mut group = group();
     group.apply(&[gate(2, "b", 0)]);
     for command in ["MSET a 1 b 2", "DEL a b", "RENAME a b"] {
@@ -145,7 +145,7 @@ fn one_closed_slot_closes_a_command_over_several() {
 
 /// In a sharded store, `SORT` patterns only reach keys in the sorted key's slot.
 #[test]
-fn patterns_of_sort_lead_to_no_other_slot() {
+fn sort_patterns_stay_in_slot() {
     let mut group = group();
     group.run("RPUSH {k}list 2 1");
     group.run("MSET w:1 9 w:2 8 {k}1 9 {k}2 8");
@@ -162,13 +162,13 @@ fn patterns_of_sort_lead_to_no_other_slot() {
         ("SORT {k}list BY w{*}", "BY"),
         ("SORT {k}list GET # GET {x}*", "GET"),
     ] {
-        let refusal = format!("ERR {option} option of SORT denied in cluster mode.");
-        assert_eq!(group.query(line), Reply::Error(refusal.into()), "{line}");
+        let error = format!("ERR {option} option of SORT denied in cluster mode.");
+        assert_eq!(group.query(line), Reply::Error(error.into()), "{line}");
     }
 }
 
 #[test]
-fn a_flush_waits_for_slots_that_stand_still() {
+fn flush_waits_for_frozen_slot() {
     let mut group = group();
     group.run("SET k 1 PX 5000");
     group.apply(&[gate(1, "k", 0)]);
@@ -180,7 +180,7 @@ fn a_flush_waits_for_slots_that_stand_still() {
 }
 
 #[test]
-fn no_key_expires_in_a_slot_that_stands_still() {
+fn frozen_slot_defers_expiry() {
     let mut group = group();
     let before = group.rows();
     for number in 0..40 {
@@ -208,15 +208,15 @@ fn no_key_expires_in_a_slot_that_stands_still() {
 }
 
 #[test]
-fn what_the_steward_knows_is_in_snapshots_restarts_and_hashes() {
+fn ownership_survives_snapshot_and_restart() {
     let mut group = group();
     group.run("SET k 1");
     let open = group.hash();
     group.apply(&[gate(2, "k", 0)]);
     assert_ne!(group.hash(), open);
     let restarted = stewarded(group.machine.store().clone());
-    let steward = restarted.steward().unwrap();
-    assert_eq!(steward.gate(Slot::of(b"k")), Gate::Away);
+    let ownership = restarted.steward().unwrap();
+    assert_eq!(ownership.gate(Slot::of(b"k")), Gate::Away);
     let mut import = Import::new(MemStore::new()).unwrap();
     let export: Export<_> = group.machine.export().unwrap();
     for chunk in export {
@@ -230,7 +230,7 @@ fn what_the_steward_knows_is_in_snapshots_restarts_and_hashes() {
 }
 
 #[test]
-fn without_a_steward_its_entries_stop_the_machine() {
+fn invalid_ownership_entry_stops_machine() {
     let mut group = Group::new();
     let error = group.try_apply(&[gate(1, "k", 0)]).unwrap_err();
     assert!(matches!(error, MachineError::Entry { .. }), "{error}");
@@ -247,7 +247,7 @@ fn call(connection: u64, seq: u64, call: &'static [u8]) -> Write {
 }
 
 #[test]
-fn a_call_to_the_steward_counts_once_and_no_gate_closes_it() {
+fn ownership_call_executes_once_despite_gate() {
     let mut group = group();
     // The record is stored under slot 0, which is not owned.
     let body = Body::Slots(Bytes::from_static(&[2, 0, 0]));
@@ -266,15 +266,15 @@ fn a_call_to_the_steward_counts_once_and_no_gate_closes_it() {
 }
 
 #[test]
-fn a_low_mark_counts_from_when_it_rose_also_where_the_steward_moves_log_time() {
+fn low_mark_recovers_when_call_advances_time() {
     let mut group = group();
     group.write(call(7, 1, &[0, 0, 0]).proposal());
     let before = group.machine.log_time();
     group.write(call(7, 2, &[3, 0, 0]).low(2).proposal());
     assert_eq!(group.machine.log_time().0, before.0 + 500);
     let machine = Machine::open(group.machine.store().clone()).unwrap();
-    let again = machine.with_steward(OneSlot::read).unwrap();
-    assert_eq!(again.state_hash().unwrap(), group.machine.state_hash().unwrap());
+    let reopened = machine.with_steward(OneSlot::read).unwrap();
+    assert_eq!(reopened.state_hash().unwrap(), group.machine.state_hash().unwrap());
 }
 
 /// An ownership component for the slot of `k`. An empty call pins the slot's state. Any other call
@@ -342,8 +342,8 @@ impl SlotOwnership for Hands {
 /// for the same client whose call imported it. Recovery replayed the call's own mark after the
 /// imported one instead of before.
 #[test]
-fn marks_that_come_with_a_slot_are_read_back_behind_that_of_the_call_that_brings_it() {
-    let steward = |seq, call: Bytes| {
+fn imported_marks_replay_after_call_mark() {
+    let ownership = |seq, call: Bytes| {
         let command = kontiki_kv::command::Write::Steward { call };
         Write::of(7, seq, Slot::default(), &command)
     };
@@ -353,9 +353,9 @@ fn marks_that_come_with_a_slot_are_read_back_behind_that_of_the_call_that_brings
     for seq in 1..=3 {
         source.write(Write::new(7, seq, "INCR k").low(seq).proposal());
     }
-    source.write(steward(4, Bytes::new()).low(3).proposal());
+    source.write(ownership(4, Bytes::new()).low(3).proposal());
     let sent = source.machine.export_closing(&[Slot::of(b"k")], &Bytes::new(), 1 << 20).unwrap();
-    target.write(steward(9, sent.payload).low(9).proposal());
+    target.write(ownership(9, sent.payload).low(9).proposal());
     let read = Hands::over(target.machine.store().clone());
     assert_eq!(read.differences(&target.machine).unwrap(), Vec::<String>::new());
     assert_eq!(read.state_hash().unwrap(), target.machine.state_hash().unwrap());
@@ -376,15 +376,15 @@ impl OwnershipFactory for Nine {
 }
 
 #[test]
-fn a_steward_comes_by_an_entry_and_stays() {
+fn factory_creates_persistent_ownership() {
     let mut group = Group::new();
-    let refused = Reply::Error(b"ERR this group is not part of a sharded store"[..].into());
-    assert_eq!(group.write(call(7, 1, &[9, 0, 0]).proposal()), Verdict::Done(refused.clone()));
+    let rejected = Reply::Error(b"ERR this group is not part of a sharded store"[..].into());
+    assert_eq!(group.write(call(7, 1, &[9, 0, 0]).proposal()), Verdict::Done(rejected.clone()));
     let store = group.machine.store().clone();
     group.machine = Machine::open(store).unwrap().with_stewards(Box::new(Nine)).unwrap();
-    assert_eq!(group.write(call(7, 2, &[2, 0, 0]).proposal()), Verdict::Done(refused));
-    let begun = Verdict::Done(Reply::Bulk(Bytes::from_static(&[0, 0, 0])));
-    assert_eq!(group.write(call(7, 3, &[9, 0, 0]).proposal()), begun);
+    assert_eq!(group.write(call(7, 2, &[2, 0, 0]).proposal()), Verdict::Done(rejected));
+    let created = Verdict::Done(Reply::Bulk(Bytes::from_static(&[0, 0, 0])));
+    assert_eq!(group.write(call(7, 3, &[9, 0, 0]).proposal()), created);
     group.run("SET k 1");
     group.apply(&[gate(2, "k", 0)]);
     // The component also exists after a snapshot import or a restart.
@@ -401,12 +401,12 @@ fn a_steward_comes_by_an_entry_and_stays() {
 }
 
 #[test]
-fn a_group_may_begin_with_a_steward() {
+fn bootstraps_with_ownership() {
     let begins_after = LogId::new(Term(0), Index(1));
     let first = OneSlot(Bytes::from_static(&[2, 0, 0]));
-    let found = |store| Machine::found(store, begins_after, &first);
-    let store = found(MemStore::new()).unwrap();
-    assert!(found(store.clone()).is_err());
+    let bootstrap = |store| Machine::found(store, begins_after, &first);
+    let store = bootstrap(MemStore::new()).unwrap();
+    assert!(bootstrap(store.clone()).is_err());
     let machine = Machine::open(store).unwrap().with_stewards(Box::new(Nine)).unwrap();
     assert_eq!(machine.applied(), begins_after);
     assert_eq!(machine.steward().map(|steward| steward.gate(Slot::default())), Some(Gate::Away));

@@ -22,8 +22,8 @@ fn entries(steps: &[Step]) -> Vec<(LogId, Option<Bytes>)> {
 /// Opens a machine that checkpoints its delta log often, rarely or never. This must not affect its
 /// state.
 fn open(store: MemStore, random: &mut Random) -> Machine<MemStore> {
-    let kept = [0, 300, 4_000, 64 << 10][random.below(4) as usize];
-    Machine::open(store).unwrap().with_delta_bytes_kept(kept)
+    let delta_bytes = [0, 300, 4_000, 64 << 10][random.below(4) as usize];
+    Machine::open(store).unwrap().with_delta_bytes_kept(delta_bytes)
 }
 
 fn apply_in_batches(
@@ -42,36 +42,36 @@ fn apply_in_batches(
 }
 
 #[test]
-fn the_machine_does_what_the_model_says() {
+fn machine_matches_model() {
     let mut kinds = [0; 4];
     for seed in 0..150 {
         let steps = log(seed, LENGTH);
         let (mut group, mut model) = (Group::new(), Model::default());
         for (number, step) in steps.iter().enumerate() {
             let expected: Vec<_> = model.apply(step).into_iter().collect();
-            let found = group.apply(&[step.proposal()]);
-            assert_eq!(found, expected, "seed {seed}, step {number}: {step:?}");
+            let verdicts = group.apply(&[step.proposal()]);
+            assert_eq!(verdicts, expected, "seed {seed}, step {number}: {step:?}");
             assert_eq!(group.now(), model.now);
             let expiring = group.machine.key_counts().unwrap().expiring.map(|all| all.keys);
             assert_eq!(expiring, Some(model.expiring()), "seed {seed}, step {number}: {step:?}");
-            match found.first() {
+            match verdicts.first() {
                 Some(Verdict::Done(_)) => kinds[0] += 1,
                 Some(Verdict::SentBack) => kinds[1] += 1,
                 Some(Verdict::Unknown) => kinds[2] += 1,
-                Some(Verdict::DigestMismatch) => panic!("no client does that here"),
+                Some(Verdict::DigestMismatch) => panic!("no client reuses a sequence number"),
                 Some(Verdict::Closed { .. }) => panic!("no slot is closed"),
                 Some(Verdict::Stale) | None => kinds[3] += 1,
             }
         }
         assert_eq!(contents(&group), model.contents(), "seed {seed}");
     }
-    assert!(kinds.iter().all(|count| *count > 1_000), "the logs have of everything: {kinds:?}");
+    assert!(kinds.iter().all(|count| *count > 1_000), "the logs cover every verdict: {kinds:?}");
 }
 
 fn contents(group: &Group) -> Vec<(String, String)> {
     let text = |reply: Reply| match reply {
         Reply::Bulk(bytes) => String::from_utf8(bytes.to_vec()).unwrap(),
-        other => panic!("{other:?}"),
+        batched => panic!("{batched:?}"),
     };
     let Reply::Array(keys) = group.query("KEYS *") else { panic!() };
     let mut all: Vec<_> = keys
@@ -84,19 +84,23 @@ fn contents(group: &Group) -> Vec<(String, String)> {
 }
 
 #[test]
-fn batches_do_not_matter() {
+fn state_is_independent_of_batching() {
     for seed in 0..30 {
         let entries = entries(&log(seed, LENGTH));
         let mut random = Random::new(seed);
-        let mut one = Machine::open(MemStore::new()).unwrap();
+        let mut unbatched = Machine::open(MemStore::new()).unwrap();
         let mut expected = Vec::new();
         for entry in &entries {
-            one.apply(std::slice::from_ref(entry), &mut expected).unwrap();
+            unbatched.apply(std::slice::from_ref(entry), &mut expected).unwrap();
         }
         for _ in 0..3 {
-            let mut other = open(MemStore::new(), &mut random);
-            assert_eq!(apply_in_batches(&mut other, &entries, &mut random), expected);
-            assert_eq!(other.state_hash().unwrap(), one.state_hash().unwrap(), "seed {seed}");
+            let mut batched = open(MemStore::new(), &mut random);
+            assert_eq!(apply_in_batches(&mut batched, &entries, &mut random), expected);
+            assert_eq!(
+                batched.state_hash().unwrap(),
+                unbatched.state_hash().unwrap(),
+                "seed {seed}"
+            );
         }
     }
 }
@@ -104,37 +108,37 @@ fn batches_do_not_matter() {
 /// A crash loses the commits that the engine had not persisted. The engine recovers an earlier
 /// commit, and log replay restores the rest.
 #[test]
-fn a_store_that_lost_its_last_commits_catches_up_by_the_log() {
+fn replay_restores_lost_commits() {
     for seed in 0..20 {
         let entries = entries(&log(seed, 4 * LENGTH));
         let mut random = Random::new(seed);
-        let mut whole = Machine::open(MemStore::new()).unwrap();
-        let expected = apply_in_batches(&mut whole, &entries, &mut random);
+        let mut reference = Machine::open(MemStore::new()).unwrap();
+        let expected = apply_in_batches(&mut reference, &entries, &mut random);
 
         let mut machine = open(MemStore::new(), &mut random);
-        let mut written = MemStore::new();
+        let mut persisted = MemStore::new();
         for _ in 0..12 {
             let from = machine.applied().index.0 as usize;
             let end = from + random.below((entries.len() - from) as u64 + 1) as usize;
             apply_in_batches(&mut machine, &entries[from..end], &mut random);
             if random.below(2) == 0 {
-                written = machine.into_store();
+                persisted = machine.into_store();
             }
-            machine = open(written.clone(), &mut random);
+            machine = open(persisted.clone(), &mut random);
         }
         let from = machine.applied().index.0;
         let outcomes = apply_in_batches(&mut machine, &entries[from as usize..], &mut random);
         let tail: Vec<_> =
             expected.iter().filter(|outcome| outcome.index.0 > from).cloned().collect();
         assert_eq!(outcomes, tail, "seed {seed}: replies are the same the second time");
-        assert_eq!(machine.state_hash().unwrap(), whole.state_hash().unwrap(), "seed {seed}");
+        assert_eq!(machine.state_hash().unwrap(), reference.state_hash().unwrap(), "seed {seed}");
     }
 }
 
 /// The stored slot and client tables stay proportional to their contents regardless of the log's
 /// length, because old deltas are released.
 #[test]
-fn the_ledger_does_not_grow_with_the_log() {
+fn delta_log_stays_bounded() {
     let mut group = Group::new();
     group.machine = Machine::open(MemStore::new()).unwrap().with_delta_bytes_kept(1_000);
     let bytes = |group: &Group| -> usize {
@@ -158,12 +162,12 @@ fn the_ledger_does_not_grow_with_the_log() {
 /// Restarts at every point while many pages are checkpointed. No delta that a page still needs may
 /// be released.
 #[test]
-fn a_restart_finds_every_record_and_version_whatever_pages_were_written() {
+fn restart_recovers_from_any_checkpoint() {
     let mut random = Random::new(5);
     let mut group = Group::new();
     for round in 0..40 {
-        let kept = [0, 500, 2_000][random.below(3) as usize];
-        group.machine = group.reopened().with_delta_bytes_kept(kept);
+        let delta_bytes = [0, 500, 2_000][random.below(3) as usize];
+        group.machine = group.reopened().with_delta_bytes_kept(delta_bytes);
         for _ in 0..random.below(80) {
             let connection = random.below(300);
             let seq = 1 + random.below(1 << 40);
@@ -176,7 +180,7 @@ fn a_restart_finds_every_record_and_version_whatever_pages_were_written() {
 
 /// A replica that installed a snapshot continues exactly like the replica that wrote the snapshot.
 #[test]
-fn a_snapshot_in_the_middle_changes_nothing() {
+fn snapshot_preserves_state() {
     for seed in 0..30 {
         let entries = entries(&log(seed, 2 * LENGTH));
         let mut random = Random::new(seed);
@@ -199,7 +203,7 @@ fn a_snapshot_in_the_middle_changes_nothing() {
 }
 
 #[test]
-fn every_part_of_the_state_counts_in_its_hash() {
+fn state_hash_covers_all_state() {
     let mut hashes = Vec::new();
     let base = |group: &mut Group| {
         group.run("SET k v");
@@ -225,31 +229,31 @@ fn every_part_of_the_state_counts_in_its_hash() {
 }
 
 #[test]
-fn entries_must_follow_one_another() {
+fn rejects_non_contiguous_entries() {
     let entries = entries(&log(1, 10));
     for wrong in [&entries[1..3], &[entries[0].clone(), entries[2].clone()]] {
         let mut machine = Machine::open(MemStore::new()).unwrap();
         let mut outcomes = Vec::new();
         assert!(machine.apply(wrong, &mut outcomes).is_err());
         assert!(outcomes.is_empty());
-        assert!(machine.apply(&entries[..1], &mut outcomes).is_err(), "it has failed for good");
+        assert!(machine.apply(&entries[..1], &mut outcomes).is_err(), "the machine stays failed");
     }
 }
 
 /// An undecodable entry must stop the replica with a descriptive error. Skipping it would make the
 /// replica diverge.
 #[test]
-fn an_entry_that_cannot_be_read_stops_the_machine() {
+fn undecodable_entry_stops_machine() {
     let good = Write::new(1, 1, "SET k v").proposal().to_bytes();
     let mut random = Random::new(3);
-    let mut refused = 0;
+    let mut rejected = 0;
     for round in 0..400 {
         let mut bytes = good.to_vec();
         if round % 2 == 0 {
             bytes.truncate(random.below(good.len() as u64) as usize);
         } else {
-            let place = random.below(good.len() as u64) as usize;
-            bytes[place] = random.below(256) as u8;
+            let offset = random.below(good.len() as u64) as usize;
+            bytes[offset] = random.below(256) as u8;
         }
         let mut machine = Machine::open(MemStore::new()).unwrap();
         let entry = (LogId::new(Term(1), Index(1)), Some(bytes.into()));
@@ -257,12 +261,12 @@ fn an_entry_that_cannot_be_read_stops_the_machine() {
         match machine.apply(std::slice::from_ref(&entry), &mut outcomes) {
             Ok(()) => assert_eq!(outcomes.len(), 1),
             Err(error) => {
-                refused += 1;
+                rejected += 1;
                 assert!(error.to_string().contains("log entry 1"), "{error}");
                 assert!(outcomes.is_empty() && machine.applied() == LogId::ZERO);
                 assert!(machine.apply(&[entry], &mut outcomes).is_err());
             }
         }
     }
-    assert!(refused > 100);
+    assert!(rejected > 100);
 }

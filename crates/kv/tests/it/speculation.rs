@@ -42,16 +42,16 @@ impl Base for Full<'_> {
 struct Requests;
 
 impl Interpreter for Requests {
-    fn run(&mut self, script: &Eval, rehearsal: &mut Speculation<'_>) -> Reply {
+    fn run(&mut self, script: &Eval, speculation: &mut Speculation<'_>) -> Reply {
         let replies = script.args.iter().map(|request| {
             if request[..] == *b"IGNORE-LIMIT" {
-                rehearsal.ignore_limit();
+                speculation.ignore_limit();
                 return Reply::Ok;
             }
             let words: Vec<Bytes> =
                 request.split(|byte| *byte == SPACE).map(Bytes::copy_from_slice).collect();
             match parse(&words, 7) {
-                Ok(command) => rehearsal.carry_out(&command),
+                Ok(command) => speculation.carry_out(&command),
                 Err(error) => error,
             }
         });
@@ -83,8 +83,8 @@ pub fn entry_over(base: &dyn Base, now: u64, writes: &[Write]) -> Proposal {
         writes.iter().map(|write| write.clone().proposal().to_bytes()).collect();
     // Room for a reply with the longest string, plus overhead.
     const BYTES_MAX: usize = 16 << 20;
-    let (entry, fates) = speculate(base, &mut Requests, LogTime(now), BYTES_MAX, &writes);
-    assert!(fates.iter().all(Result::is_ok));
+    let (entry, results) = speculate(base, &mut Requests, LogTime(now), BYTES_MAX, &writes);
+    assert!(results.iter().all(Result::is_ok));
     let proposal = Proposal::decode(&entry.expect("an entry").proposal).unwrap();
     Proposal { stamp: LogTime(now), ..proposal }
 }
@@ -98,7 +98,7 @@ fn numbers<const N: usize>(numbers: [i64; N]) -> Verdict {
 }
 
 #[test]
-fn a_rehearsed_write_takes_effect_once_and_is_answered_the_same() {
+fn script_takes_effect_once() {
     let mut group = Group::new();
     group.run("SET a 5");
     let entry = entry(&group, 0, &[write(1, &["INCR a", "SET b x"])]);
@@ -107,13 +107,13 @@ fn a_rehearsed_write_takes_effect_once_and_is_answered_the_same() {
     assert_eq!(group.apply(&[entry.clone(), entry.clone()]), [expected.clone(), expected.clone()]);
     group.run("SET a 100");
     // The reply was lost, so the script is rerun. The result of the first run must win.
-    let again = self::entry(&group, 0, &[write(1, &["INCR a", "SET b x"])]);
-    assert_eq!(group.apply(&[again]), [expected]);
+    let rerun = self::entry(&group, 0, &[write(1, &["INCR a", "SET b x"])]);
+    assert_eq!(group.apply(&[rerun]), [expected]);
     assert_eq!(group.query("MGET a b"), Reply::Array(vec![bulk("100"), bulk("x")]));
 }
 
 #[test]
-fn what_has_changed_since_leaves_it_without_effect() {
+fn changed_read_set_is_stale() {
     for (change, is_stale) in [
         ("SET a 1", true),
         ("DEL a", true),
@@ -137,7 +137,7 @@ fn what_has_changed_since_leaves_it_without_effect() {
 }
 
 #[test]
-fn each_script_says_for_itself_that_it_ignores_the_limit() {
+fn ignore_limit_is_per_script() {
     let group = Group::new();
     let needs_memory = |scripts: &[&[&str]]| {
         let write =
@@ -174,7 +174,7 @@ fn watch_sees_earlier_writes_of_the_same_batch() {
 }
 
 #[test]
-fn watch_waits_for_a_key_that_a_cross_group_write_has_locked() {
+fn watch_waits_for_txn_lock() {
     let mut group = Group { machine: Hands::over(MemStore::new()), log: Vec::new() };
     group.run("SET w 1");
     let watching = exec(2, &[("w", group.version("w"))], &[script(&[args("INCR a")])]);
@@ -203,7 +203,7 @@ fn watch_waits_for_a_key_that_a_cross_group_write_has_locked() {
 }
 
 #[test]
-fn only_the_entry_that_executes_a_script_is_effective() {
+fn only_executing_entry_is_effective() {
     let mut group = Group::new();
     let [first, stale] = [1, 2].map(|client| entry(&group, 0, &[write(client, &["INCR a"])]));
     assert_eq!(
@@ -216,7 +216,7 @@ fn only_the_entry_that_executes_a_script_is_effective() {
 }
 
 #[test]
-fn a_full_store_refuses_only_the_first_write_of_each_script() {
+fn oom_rejects_only_first_write_of_script() {
     let mut group = Group::new();
     group.run("RPUSH queue job");
     let oom = || Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".into());
@@ -242,7 +242,7 @@ fn a_full_store_refuses_only_the_first_write_of_each_script() {
 }
 
 #[test]
-fn writes_that_are_rehearsed_together_see_each_other() {
+fn batched_scripts_see_each_other() {
     let mut group = Group::new();
     let writes = [1, 2, 3].map(|connection| write(connection, &["INCR a"]));
     let entry = entry(&group, 0, &writes);
@@ -251,18 +251,18 @@ fn writes_that_are_rehearsed_together_see_each_other() {
 }
 
 #[test]
-fn if_one_was_carried_out_before_the_others_come_again() {
+fn duplicate_in_batch_makes_others_stale() {
     let mut group = Group::new();
-    let [one, two] = [1, 2].map(|connection| write(connection, &["INCR a"]));
-    let before = entry(&group, 0, std::slice::from_ref(&one));
-    let both = entry(&group, 0, &[one, two.clone()]);
+    let [first, second] = [1, 2].map(|connection| write(connection, &["INCR a"]));
+    let before = entry(&group, 0, std::slice::from_ref(&first));
+    let both = entry(&group, 0, &[first, second.clone()]);
     assert_eq!(group.apply(&[before, both]), [numbers([1]), numbers([1]), Verdict::Stale]);
-    let again = entry(&group, 0, &[two]);
-    assert_eq!(group.write(again), numbers([2]));
+    let rerun = entry(&group, 0, &[second]);
+    assert_eq!(group.write(rerun), numbers([2]));
 }
 
 #[test]
-fn a_write_that_follows_another_may_be_in_the_same_entry() {
+fn predecessor_may_be_in_same_entry() {
     let mut group = Group::new();
     let follower = |after| {
         let mut second = write(1, &["APPEND a 2"]).low(1).after(after);
@@ -277,7 +277,7 @@ fn a_write_that_follows_another_may_be_in_the_same_entry() {
 }
 
 #[test]
-fn what_depends_on_all_keys_has_to_follow_directly() {
+fn keyspace_read_requires_adjacent_entry() {
     for (between, is_stale) in [(None, false), (Some("SET far x"), true)] {
         let mut group = Group::new();
         group.run("SET a 1");
@@ -294,7 +294,7 @@ fn what_depends_on_all_keys_has_to_follow_directly() {
 /// Time is frozen during a script, so a key with a 1 ms TTL lives until the script ends, even if
 /// the entry is applied much later.
 #[test]
-fn commands_run_at_the_time_of_the_rehearsal() {
+fn commands_use_speculation_time() {
     let mut group = Group::new();
     let entry = entry(&group, 1_000, &[write(1, &["SET a 1 PX 1", "APPEND a 2"]).at(1_000)]);
     group.tick(1_500);
@@ -305,7 +305,7 @@ fn commands_run_at_the_time_of_the_rehearsal() {
 }
 
 #[test]
-fn a_key_that_ended_in_between_is_a_change() {
+fn expiry_invalidates_read_set() {
     let mut group = Group::new();
     group.run("SET a 1 PX 10");
     let early = entry(&group, 5, &[write(1, &["INCR a"])]);
@@ -323,7 +323,7 @@ fn contents(machine: &Machine<MemStore>) -> Vec<KeyRow> {
 
 /// Random requests of all kinds must have the same results in a script as in a transaction.
 #[test]
-fn a_script_does_what_a_transaction_does() {
+fn script_matches_transaction() {
     let mut random = Random(11);
     let (mut scripted, mut plain) = (Group::new(), Group::new());
     let mut now = 1_000_000;
@@ -350,8 +350,8 @@ fn a_script_does_what_a_transaction_does() {
         else {
             panic!("round {round}: {requests:?}")
         };
-        let known = commands.iter().filter_map(|command| command.clone().ok()).collect();
-        let exec = command::Write::Exec { watched: Vec::new(), commands: known };
+        let valid = commands.iter().filter_map(|command| command.clone().ok()).collect();
+        let exec = command::Write::Exec { watched: Vec::new(), commands: valid };
         let exec = Write::of(round, 1, slot, &exec).at(now).proposal();
         let Verdict::Done(Reply::Array(theirs)) = plain.write(exec) else { panic!("{round}") };
         let mut theirs = theirs.into_iter();

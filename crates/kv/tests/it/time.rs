@@ -6,10 +6,10 @@ use kontiki_types::{LogTime, Slot};
 use crate::support::group::{Group, Write, bulk, done};
 
 #[test]
-fn log_time_is_the_largest_stamp_so_far() {
+fn log_time_is_max_timestamp() {
     let mut group = Group::new();
-    for (stamp, time) in [(5, 5), (3, 5), (5, 5), (9, 9)] {
-        group.tick(stamp);
+    for (timestamp, time) in [(5, 5), (3, 5), (5, 5), (9, 9)] {
+        group.tick(timestamp);
         assert_eq!(group.now(), time);
     }
     group.write(Write::new(1, 1, "SET k v").at(20).proposal());
@@ -17,7 +17,7 @@ fn log_time_is_the_largest_stamp_so_far() {
 }
 
 #[test]
-fn entries_without_a_proposal_leave_the_time_alone() {
+fn no_op_entry_keeps_log_time() {
     let mut group = Group::new();
     group.tick(5);
     let id = kontiki_types::LogId::new(kontiki_types::Term(2), kontiki_types::Index(2));
@@ -29,7 +29,7 @@ fn entries_without_a_proposal_leave_the_time_alone() {
 /// `SET k v EX 1`, with no further writes. The reader's node sees that the key has expired by its
 /// clock, has a tick proposed, and replies nil.
 #[test]
-fn a_read_that_meets_a_due_key_waits_for_a_tick() {
+fn read_of_expired_key_waits_for_tick() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET k v EX 1").at(1_000).proposal());
     group.run("SET other v");
@@ -47,7 +47,7 @@ fn a_read_that_meets_a_due_key_waits_for_a_tick() {
 
 /// A client that renews a lock at half its TTL polls the TTL, with no other writes.
 #[test]
-fn the_time_left_goes_down_while_nobody_writes() {
+fn ttl_counts_down_while_idle() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET lock v PX 10000").at(1_000).proposal());
     for (clock, left, seconds) in
@@ -61,7 +61,7 @@ fn the_time_left_goes_down_while_nobody_writes() {
     assert_eq!(
         group.query_at("PTTL lock", 11_000),
         QueryAnswer::Due,
-        "it lives until a tick says otherwise"
+        "the key lives until a tick expires it"
     );
     // A transaction uses the entry's time, which is the same on all replicas.
     let commands = vec![crate::support::group::parsed("PTTL lock")];
@@ -72,7 +72,7 @@ fn the_time_left_goes_down_while_nobody_writes() {
 
 /// A leader whose clock is ahead expires a key; the next leader's clock is behind.
 #[test]
-fn what_expired_does_not_come_back_under_a_slower_clock() {
+fn expiry_survives_slower_clock() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET k v PX 100").at(1_000).proposal());
     group.tick(1_100);
@@ -82,7 +82,7 @@ fn what_expired_does_not_come_back_under_a_slower_clock() {
 }
 
 #[test]
-fn a_write_at_the_very_time_finds_the_key_gone() {
+fn write_at_expiry_finds_key_absent() {
     let mut group = Group::new();
     group.write(Write::new(1, 1, "SET n 41 PX 100").at(1_000).proposal());
     let incr = Write::new(2, 1, "INCR n").at(1_100).proposal();
@@ -91,7 +91,7 @@ fn a_write_at_the_very_time_finds_the_key_gone() {
 }
 
 #[test]
-fn an_expiry_that_was_changed_or_taken_back_does_not_strike() {
+fn replaced_expiry_does_not_fire() {
     let mut group = Group::new();
     for request in ["SET a 1 PX 100", "SET b 1 PX 100", "SET c 1 PX 100", "SET d 1 PX 100"] {
         group.run(request);
@@ -113,7 +113,7 @@ fn an_expiry_that_was_changed_or_taken_back_does_not_strike() {
 /// During mass expiry, no expired key is ever visible, counts are always exact, and each entry does
 /// a bounded amount of work.
 #[test]
-fn a_landslide_of_expiries_is_seen_at_once_and_cleared_bit_by_bit() {
+fn mass_expiry_is_immediate_and_deletion_incremental() {
     let mut group = Group::new();
     let sets: Vec<_> = (0..3_000)
         .map(|number| Write::new(number, 1, &format!("SET key{number} v PX 100")).proposal())
@@ -126,8 +126,8 @@ fn a_landslide_of_expiries_is_seen_at_once_and_cleared_bit_by_bit() {
     assert_eq!(group.query("KEYS *"), Reply::Array(vec![bulk("stays")]));
     assert_eq!(group.query("RANDOMKEY"), bulk("stays"));
     assert_eq!(group.query("GET key7"), Reply::Nil);
-    assert!(before - group.rows() < 100, "a write does not do it all");
-    assert_eq!(group.machine.next_due(), Some(LogTime(100)), "ticks are called for");
+    assert!(before - group.rows() < 100, "one write deletes only a few keys");
+    assert_eq!(group.machine.next_due(), Some(LogTime(100)), "a tick is requested");
     let mut ticks = 0;
     while group.machine.next_due().is_some() {
         group.tick(100);
@@ -141,7 +141,7 @@ fn a_landslide_of_expiries_is_seen_at_once_and_cleared_bit_by_bit() {
 /// An expired key is overwritten before its row is deleted. The old expiry must not delete the new
 /// value, and the key must count once.
 #[test]
-fn a_due_key_can_be_written_before_its_row_has_gone() {
+fn expired_key_can_be_overwritten() {
     for request in
         ["SET {tag}7 new", "APPEND {tag}7 new", "SET {tag}7 new PX 900", "COPY keep {tag}7"]
     {
@@ -169,7 +169,7 @@ fn a_due_key_can_be_written_before_its_row_has_gone() {
 }
 
 #[test]
-fn a_due_key_cannot_be_deleted_or_changed_before_its_row_has_gone() {
+fn expired_key_cannot_be_modified() {
     let mut group = Group::new();
     let sets: Vec<_> = (0..100)
         .map(|number| Write::new(number, 1, &format!("SET {{tag}}{number} v PX 100")).proposal())
@@ -190,7 +190,7 @@ fn a_due_key_cannot_be_deleted_or_changed_before_its_row_has_gone() {
 /// The keys that each entry expires must depend on the log and not on batching, because they affect
 /// key versions.
 #[test]
-fn a_backlog_of_expiries_is_worked_off_the_same_in_any_batches() {
+fn expiry_is_independent_of_batching() {
     let mut proposals = Vec::new();
     for number in 0..40 {
         let request = format!("SET {{tag}}{number} v PX 100");
@@ -200,18 +200,18 @@ fn a_backlog_of_expiries_is_worked_off_the_same_in_any_batches() {
         let request = format!("SET {{tag}}again{number} v PX 50");
         proposals.push(Write::new(100 + number, 1, &request).at(100 + number).proposal());
     }
-    let mut whole = Group::new();
-    whole.apply(&proposals);
+    let mut batched = Group::new();
+    batched.apply(&proposals);
     let mut single = Group::new();
     for proposal in proposals {
         single.apply(&[proposal]);
     }
-    assert_eq!(whole.hash(), single.hash());
-    assert_eq!(whole.query("DBSIZE"), Reply::Integer(10));
+    assert_eq!(batched.hash(), single.hash());
+    assert_eq!(batched.query("DBSIZE"), Reply::Integer(10));
 }
 
 #[test]
-fn time_within_a_transaction_stands_still() {
+fn time_is_frozen_within_transaction() {
     let mut group = Group::new();
     let commands = ["SET k v PX 1", "GET k", "DBSIZE"].map(crate::support::group::parsed).to_vec();
     let exec = kontiki_kv::command::Write::Exec { watched: Vec::new(), commands };

@@ -27,7 +27,7 @@ fn passes(group: &mut Group, key: &'static str, version: u64) -> bool {
 }
 
 #[test]
-fn every_change_of_a_key_raises_its_version() {
+fn every_change_raises_version() {
     let mut group = Group::new();
     let mut versions = vec![group.version("k")];
     for request in ["SET k 1", "INCR k", "APPEND k 0", "PEXPIRE k 100000", "PERSIST k", "DEL k"] {
@@ -38,7 +38,7 @@ fn every_change_of_a_key_raises_its_version() {
 }
 
 #[test]
-fn reads_and_writes_without_effect_leave_the_version() {
+fn no_op_commands_keep_version() {
     let mut group = Group::new();
     group.run("SET k 1");
     let version = group.version("k");
@@ -52,7 +52,7 @@ fn reads_and_writes_without_effect_leave_the_version() {
 
 /// After `WATCH k`, another client modifies the key, or creates and deletes it, before `EXEC`.
 #[test]
-fn exec_runs_only_if_nothing_watched_has_changed() {
+fn exec_aborts_if_watched_key_changed() {
     for change in ["SET k other", "INCR n", "DEL gone"] {
         let mut group = Group::new();
         group.run("SET k 1");
@@ -71,7 +71,7 @@ fn exec_runs_only_if_nothing_watched_has_changed() {
 }
 
 #[test]
-fn an_absent_key_that_came_and_went_has_changed() {
+fn watch_detects_create_and_delete() {
     let mut group = Group::new();
     let version = group.version("k");
     group.run("SET k v");
@@ -80,7 +80,7 @@ fn an_absent_key_that_came_and_went_has_changed() {
 }
 
 #[test]
-fn an_absent_key_that_came_and_expired_has_changed() {
+fn watch_detects_create_and_expire() {
     let mut group = Group::new();
     let version = group.version("k");
     group.run("SET k v PX 100");
@@ -93,7 +93,7 @@ fn an_absent_key_that_came_and_expired_has_changed() {
 }
 
 #[test]
-fn a_watched_key_that_expires_has_changed() {
+fn watch_detects_expiry() {
     let mut group = Group::new();
     group.run("SET k v PX 100");
     let version = group.version("k");
@@ -107,7 +107,7 @@ fn a_watched_key_that_expires_has_changed() {
 
 /// As above, while the key's row waits behind a backlog of expired keys.
 #[test]
-fn a_watched_key_that_is_due_has_changed() {
+fn watch_detects_expiry_before_deletion() {
     let mut group = Group::new();
     for number in 0..50 {
         group.run(&format!("SET {number} v PX 50"));
@@ -120,7 +120,7 @@ fn a_watched_key_that_is_due_has_changed() {
 }
 
 #[test]
-fn a_flush_changes_what_was_there_and_versions_go_on_from_it() {
+fn flush_raises_versions() {
     let mut group = Group::new();
     group.run("SET k v");
     let version = group.version("k");
@@ -133,7 +133,7 @@ fn a_flush_changes_what_was_there_and_versions_go_on_from_it() {
 }
 
 #[test]
-fn a_transaction_sees_its_own_writes_and_is_one_entry() {
+fn transaction_sees_own_writes() {
     let mut group = Group::new();
     let commands = ["SET k 1", "INCR k", "GET k", "DEL k", "EXISTS k", "DBSIZE"];
     let commands = commands.map(crate::support::group::parsed).to_vec();

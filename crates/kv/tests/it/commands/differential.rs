@@ -8,7 +8,7 @@ use crate::support::redis::{Frame, Protocol, Server};
 use crate::support::requests::{Random, number, text};
 
 #[test]
-fn bit_and_range_commands_answer_as_redis_does() {
+fn bit_and_range_commands_match_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);
     let numbers = [-9_i64, -8, -3, -2, -1, 0, 1, 2, 3, 7, 8, 9, 15, 16, 17, 24, 100];
@@ -37,7 +37,7 @@ fn bit_and_range_commands_answer_as_redis_does() {
 }
 
 #[test]
-fn numbers_with_fractions_add_up_as_in_redis() {
+fn incrbyfloat_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);
     let mut random = Random(11);
@@ -115,8 +115,10 @@ fn numbers_with_fractions_add_up_as_in_redis() {
     }
     for _ in 0..1500 {
         let mut decimal = || {
-            let digits = |random: &mut Random, most| -> String {
-                (0..random.below(most)).map(|_| (b'0' + random.below(10) as u8) as char).collect()
+            let digits = |random: &mut Random, len_max| -> String {
+                (0..random.below(len_max))
+                    .map(|_| (b'0' + random.below(10) as u8) as char)
+                    .collect()
             };
             let sign = if random.below(2) == 0 { "-" } else { "" };
             let (whole, fraction) = (digits(&mut random, 22), digits(&mut random, 22));
@@ -135,7 +137,7 @@ fn numbers_with_fractions_add_up_as_in_redis() {
 }
 
 #[test]
-fn walks_over_sorted_sets_show_scores_as_in_redis() {
+fn zscan_scores_match_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);
     for (at, score) in
@@ -160,7 +162,7 @@ fn walks_over_sorted_sets_show_scores_as_in_redis() {
 }
 
 #[test]
-fn sets_of_integers_are_in_order_while_they_are_small_as_in_redis() {
+fn intset_order_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp3);
     let mut random = Random(9);
@@ -210,7 +212,7 @@ fn sets_of_integers_are_in_order_while_they_are_small_as_in_redis() {
 
 /// Approximate trims (`~`) depend on Redis' block boundaries, and thus on the size of each entry.
 #[test]
-fn streams_are_cut_where_redis_cuts_them() {
+fn stream_trimming_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);
     let mut random = Random(3);
@@ -248,7 +250,7 @@ fn streams_are_cut_where_redis_cuts_them() {
 
 /// The sparse encoding must turn dense at the same element as in Redis.
 #[test]
-fn hyperloglogs_are_the_same_strings() {
+fn hyperloglog_encoding_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);
     let mut random = Random(4);
@@ -280,12 +282,12 @@ fn hyperloglogs_are_the_same_strings() {
 }
 
 #[test]
-fn patterns_match_as_in_redis() {
+fn glob_patterns_match_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);
     let mut random = Random(5);
-    let word = |random: &mut Random, alphabet: &[u8], most| -> Bytes {
-        (0..random.below(most)).map(|_| random.pick(alphabet)).collect()
+    let word = |random: &mut Random, alphabet: &[u8], len_max| -> Bytes {
+        (0..random.below(len_max)).map(|_| random.pick(alphabet)).collect()
     };
     for _ in 0..150 {
         // Redis matches the empty key with the pattern `*` alone.
@@ -299,7 +301,7 @@ fn patterns_match_as_in_redis() {
 }
 
 #[test]
-fn walks_find_the_same_keys() {
+fn scan_matches_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);
     for key in 0..3000 {
@@ -315,7 +317,7 @@ fn walks_find_the_same_keys() {
 }
 
 #[test]
-fn the_table_says_what_redis_says() {
+fn command_table_matches_redis() {
     let Some(server) = Server::start() else { return };
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut redis = server.connect(protocol);

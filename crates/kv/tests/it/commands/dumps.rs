@@ -111,7 +111,7 @@ fn rewrite(redis: &mut Client) {
 }
 
 #[test]
-fn what_versions_of_redis_have_dumped_is_restored() {
+fn restores_dumps_of_redis_versions() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);
     for request in values() {
@@ -133,16 +133,17 @@ fn what_versions_of_redis_have_dumped_is_restored() {
             let answer = pair.ours(&restore("copy", payload));
             assert_eq!(answer, Frame::Line(b'+', b"OK".to_vec()), "{path:?} {name}");
             for line in VIEWS {
-                let (copy, own) = (pair.ours(&view(line, "copy")), pair.ours(&view(line, name)));
-                assert_eq!(copy.sorted(), own.sorted(), "{path:?} {name} {line}");
+                let (copy, original) =
+                    (pair.ours(&view(line, "copy")), pair.ours(&view(line, name)));
+                assert_eq!(copy.sorted(), original.sorted(), "{path:?} {name} {line}");
             }
             // Redis did not store a group's entries-read counter before 7.0.
             if name == "stream" {
                 let Frame::Many(_, groups) = pair.ours(&words("XINFO GROUPS copy")) else {
                     panic!()
                 };
-                let Some(Frame::Many(_, at_the_end)) = groups.first() else { panic!("{groups:?}") };
-                assert_eq!(at_the_end.last(), Some(&Frame::Line(b':', b"0".to_vec())), "{path:?}");
+                let Some(Frame::Many(_, caught_up)) = groups.first() else { panic!("{groups:?}") };
+                assert_eq!(caught_up.last(), Some(&Frame::Line(b':', b"0".to_vec())), "{path:?}");
             }
         }
     }
@@ -150,7 +151,7 @@ fn what_versions_of_redis_have_dumped_is_restored() {
 
 /// Random values of all types are unchanged after a transfer in either direction.
 #[test]
-fn values_travel_to_redis_and_back() {
+fn dumps_round_trip_through_redis() {
     const ROUNDS: u64 = 60;
     const REQUESTS: u64 = 60;
     let Some(server) = Server::start() else { return };
@@ -186,12 +187,12 @@ fn values_travel_to_redis_and_back() {
 }
 
 #[test]
-fn restoring_is_refused_as_in_redis() {
+fn restore_errors_match_redis() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server, Protocol::Resp2);
     pair.command(&words("SET k v"));
     let payload = bytes(&pair.redis.call(&["DUMP", "k"])).unwrap();
-    let damaged = payload.slice(1..);
+    let corrupt = payload.slice(1..);
     for line in [
         "k 0 P",
         "k x D",
@@ -215,7 +216,7 @@ fn restoring_is_refused_as_in_redis() {
     ] {
         let word = |word| match word {
             "P" => payload.clone(),
-            "D" => damaged.clone(),
+            "D" => corrupt.clone(),
             word => text(word),
         };
         let request: Request = ["RESTORE"].into_iter().chain(line.split(' ')).map(word).collect();

@@ -15,7 +15,7 @@ use crate::support::model::Model;
 use crate::support::redis::{Frame, Protocol, Server};
 
 #[test]
-fn commands_answer_as_written() {
+fn replies_match_golden_files() {
     for (path, lines) in scripts() {
         // An arbitrary fixed time.
         let mut model = Model::default();
@@ -33,27 +33,27 @@ fn commands_answer_as_written() {
 }
 
 #[test]
-fn written_answers_are_those_of_redis() {
+fn golden_files_match_redis() {
     let Some(server) = Server::start() else { return };
     let rewrite = std::env::var_os("KONTIKI_REWRITE").is_some();
     for (path, lines) in scripts() {
         let mut redis = server.connect(Protocol::Resp2);
         redis.call(&["FLUSHALL"]);
-        let mut written = Vec::new();
+        let mut actual = Vec::new();
         for line in &lines {
             if line.starts_with('#') {
-                written.push(line.clone());
+                actual.push(line.clone());
                 continue;
             }
             let request = line.split_once(" => ").map_or(line.as_str(), |(request, _)| request);
             let answer = format!("{:?}", redis.call(&words(request)));
-            written.push(format!("{request} => {answer}"));
+            actual.push(format!("{request} => {answer}"));
         }
         if rewrite {
-            std::fs::write(&path, written.join("\n") + "\n").unwrap();
+            std::fs::write(&path, actual.join("\n") + "\n").unwrap();
         } else {
-            for (line, written) in lines.iter().zip(&written) {
-                assert_eq!(line, written, "{path}");
+            for (line, actual) in lines.iter().zip(&actual) {
+                assert_eq!(line, actual, "{path}");
             }
         }
     }
@@ -64,9 +64,9 @@ fn shown(reply: &Reply) -> String {
 }
 
 fn scripts() -> Vec<(String, Vec<String>)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/commands");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/commands");
     let mut paths: Vec<_> =
-        std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+        std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let script = |path: std::path::PathBuf| {
         let text = std::fs::read_to_string(&path).unwrap();

@@ -19,7 +19,7 @@ fn refusal(database: u8, args: &[Bytes]) -> Option<String> {
 }
 
 #[test]
-fn every_key_of_every_command_is_checked_in_every_database() {
+fn every_key_argument_is_validated() {
     let bad = [
         (key_in(SYSTEM_DATABASE, b"users"), "reserved"),
         (key_in(1, b"k"), "reserved"),
@@ -31,20 +31,21 @@ fn every_key_of_every_command_is_checked_in_every_database() {
         let good = request(family, &mut random);
         let Ok(command) = parse_in(0, &good, 0) else { continue };
         // Parsed keys are slices of their arguments, so compare pointers.
-        let is_key =
-            |at: &usize| command.keys().iter().any(|key| std::ptr::eq(&key[..], &good[*at][..]));
+        let is_key = |index: &usize| {
+            command.keys().iter().any(|key| std::ptr::eq(&key[..], &good[*index][..]))
+        };
         let declared = table::keys_of(&good).unwrap_or_default();
-        for at in (1..good.len())
+        for index in (1..good.len())
             .filter(is_key)
-            .filter(|at| declared.iter().any(|key| std::ptr::eq(*key, &good[*at])))
+            .filter(|index| declared.iter().any(|key| std::ptr::eq(*key, &good[*index])))
         {
-            let (key, why) = &bad[random.below(4) as usize];
+            let (key, reason) = &bad[random.below(4) as usize];
             let mut args = good.clone();
-            args[at] = key.clone().into();
+            args[index] = key.clone().into();
             let refusal = refusal(random.below(3) as u8, &args);
             assert!(
-                refusal.is_some_and(|line| line.contains(why) || line.contains("are the same")),
-                "argument {at} of {good:?}"
+                refusal.is_some_and(|line| line.contains(reason) || line.contains("are the same")),
+                "argument {index} of {good:?}"
             );
             checked += 1;
         }
@@ -53,7 +54,7 @@ fn every_key_of_every_command_is_checked_in_every_database() {
 }
 
 #[test]
-fn the_limit_is_on_the_name_and_only_on_keys() {
+fn length_limit_applies_to_key_names_only() {
     let (longest, overlong) = ("k".repeat(KEY_BYTES_MAX), "k".repeat(KEY_BYTES_MAX + 1));
     for database in [0, 5] {
         assert_eq!(refusal(database, &args(&format!("SET {longest} {overlong}"))), None);
@@ -68,7 +69,7 @@ fn the_limit_is_on_the_name_and_only_on_keys() {
 }
 
 #[test]
-fn patterns_of_sort_do_not_reach_reserved_keys() {
+fn sort_patterns_cannot_reach_reserved_keys() {
     let mut group = Group::new();
     group.apply(&[Proposal::level(LogTime(0), ClusterVersion::THIRD)]);
     group.run("SET k secret");
@@ -80,7 +81,7 @@ fn patterns_of_sort_do_not_reach_reserved_keys() {
 }
 
 #[test]
-fn swapdb_does_not_turn_an_old_key_into_a_system_key() {
+fn swapdb_cannot_create_system_key() {
     let mut group = Group::new();
     group.apply(&[Proposal::level(LogTime(0), ClusterVersion::THIRD)]);
     let users = key_in(SYSTEM_DATABASE, b"users");
@@ -106,7 +107,7 @@ pub fn script_entry(first_client: u64, scripts: &[&[String]]) -> Proposal {
             reply: Reply::Ok,
         }
     };
-    let rehearsed = ScriptEffects {
+    let effects = ScriptEffects {
         now: LogTime(0),
         directly_after: None,
         keys: Vec::new(),
@@ -114,7 +115,7 @@ pub fn script_entry(first_client: u64, scripts: &[&[String]]) -> Proposal {
         scripts: Vec::new(),
         runs: (first_client..).zip(scripts).map(run).collect(),
     };
-    Proposal { stamp: LogTime(0), body: Body::Rehearsed(Box::new(rehearsed)) }
+    Proposal { stamp: LogTime(0), body: Body::Rehearsed(Box::new(effects)) }
 }
 
 fn script(group: &mut Group, commands: &[String]) -> Verdict {
@@ -122,7 +123,7 @@ fn script(group: &mut Group, commands: &[String]) -> Verdict {
 }
 
 #[test]
-fn an_old_script_is_skipped_only_if_no_replica_could_apply_it() {
+fn legacy_script_is_skipped_only_if_unappliable() {
     let mut group = Group::new();
     group.apply(&[Proposal::level(LogTime(0), ClusterVersion::SECOND)]);
     let (fitting, oversized) = ("k".repeat(64_980), "k".repeat(70_000));

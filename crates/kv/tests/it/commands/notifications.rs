@@ -22,7 +22,7 @@ const FLAGS: &str = "AEn";
 const LEFT_OUT: [&str; 3] = ["SPOP", "FLUSHALL", "FLUSHDB"];
 
 #[test]
-fn commands_tell_what_redis_tells() {
+fn notifications_match_redis() {
     let Some(server) = Server::start() else { return };
     let mut examples = BTreeMap::new();
     for family in FAMILIES {
@@ -31,18 +31,21 @@ fn commands_tell_what_redis_tells() {
         for _ in 0..COMMANDS {
             let request = request(family, &mut random);
             let name = request[0].to_ascii_uppercase();
-            if !LEFT_OUT.iter().any(|one| one.as_bytes() == name) {
+            if !LEFT_OUT.iter().any(|excluded| excluded.as_bytes() == name) {
                 pair.compare(&request);
             }
         }
         examples.append(&mut pair.differences);
     }
     let examples: String = examples.into_values().collect();
-    assert!(examples.is_empty(), "AccessMut::tell names what a command does to a key\n{examples}");
+    assert!(
+        examples.is_empty(),
+        "notifications differ from Redis; see AccessMut::tell\n{examples}"
+    );
 }
 
 #[test]
-fn keys_that_change_databases_are_told_of_in_both() {
+fn cross_database_commands_notify_both() {
     let Some(server) = Server::start() else { return };
     let mut pair = Pair::new(&server);
     for line in [
@@ -66,21 +69,21 @@ fn keys_that_change_databases_are_told_of_in_both() {
 }
 
 #[test]
-fn keys_that_expire_are_told_of_once_and_old_entries_not_at_all() {
+fn expiry_notifies_once_and_replay_never() {
     let mut group = Group::new();
-    let mut told = |flags: &str, since: u64, entries: &dyn Fn(&mut Group)| {
-        group.machine.set_events(EventFlags::parse(flags).expect("letters"), LogTime(since));
+    let mut notified = |flags: &str, since: u64, entries: &dyn Fn(&mut Group)| {
+        group.machine.set_events(EventFlags::parse(flags).expect("valid flags"), LogTime(since));
         entries(&mut group);
         let events = group.machine.take_events().into_iter();
         events.map(|KeyEvent { name, key, .. }| shown(name, &key)).collect::<Vec<_>>()
     };
     let set = |group: &mut Group| drop(group.run("SET k v PX 10"));
-    assert_eq!(told("KA", 0, &set), ["set b\"k\"", "expire b\"k\""]);
-    assert_eq!(told("Ex", 0, &|group| group.tick(50)), ["expired b\"k\""]);
-    assert_eq!(told("Ex", 0, &|group| group.tick(90)), [""; 0]);
-    assert_eq!(told("A", 0, &set), [""; 0], "there is no channel for them");
-    assert_eq!(told("KA", 91, &set), [""; 0]);
-    assert_eq!(told("KA", 90, &|group| drop(group.run("INCR k"))), [""; 0]);
+    assert_eq!(notified("KA", 0, &set), ["set b\"k\"", "expire b\"k\""]);
+    assert_eq!(notified("Ex", 0, &|group| group.tick(50)), ["expired b\"k\""]);
+    assert_eq!(notified("Ex", 0, &|group| group.tick(90)), [""; 0]);
+    assert_eq!(notified("A", 0, &set), [""; 0], "no channel is enabled");
+    assert_eq!(notified("KA", 91, &set), [""; 0]);
+    assert_eq!(notified("KA", 90, &|group| drop(group.run("INCR k"))), [""; 0]);
 }
 
 struct Pair {
@@ -100,7 +103,7 @@ impl Pair {
         let mut listener = server.connect(Protocol::Resp3);
         listener.call(&["PSUBSCRIBE", "__keyevent@*"]);
         let mut group = Group::new();
-        group.machine.set_events(EventFlags::parse(FLAGS).expect("letters"), LogTime(0));
+        group.machine.set_events(EventFlags::parse(FLAGS).expect("valid flags"), LogTime(0));
         Self { redis, listener, group, commands: 0, differences: BTreeMap::new() }
     }
 

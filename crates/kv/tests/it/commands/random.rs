@@ -18,7 +18,7 @@ enum Step {
 }
 
 #[test]
-fn random_commands_answer_as_redis_does() {
+fn random_commands_match_redis() {
     const COMMANDS: usize = 4000;
     let Some(server) = Server::start() else { return };
     for (seed, protocol) in [(1, Protocol::Resp2), (2, Protocol::Resp3)] {
@@ -33,7 +33,7 @@ fn random_commands_answer_as_redis_does() {
 
 /// Keys change their type back and forth.
 #[test]
-fn random_commands_of_all_kinds_answer_as_redis_does() {
+fn mixed_type_commands_match_redis() {
     const COMMANDS: usize = 10_000;
     const COMMANDS_OF_A_KIND: u64 = 300;
     let is_full = std::env::var_os("KONTIKI_ACCEPTANCE").is_some_and(|form| form == "full");
@@ -70,21 +70,21 @@ fn step(family: &Family, random: &mut Random) -> Step {
 fn compare(server: &Server, protocol: Protocol, mut steps: Vec<Step>) {
     let Some(mut difference) = run(server, protocol, &mut steps) else { return };
     let deadline = Instant::now() + Duration::from_secs(60);
-    let mut part = steps.len().div_ceil(2);
+    let mut chunk_len = steps.len().div_ceil(2);
     while Instant::now() < deadline {
-        let mut at = 0;
-        while at < steps.len() {
-            let mut fewer = steps.clone();
-            fewer.drain(at..(at + part).min(steps.len()));
-            match run(server, protocol, &mut fewer) {
-                Some(found) => (steps, difference) = (fewer, found),
-                None => at += part,
+        let mut index = 0;
+        while index < steps.len() {
+            let mut shrunk = steps.clone();
+            shrunk.drain(index..(index + chunk_len).min(steps.len()));
+            match run(server, protocol, &mut shrunk) {
+                Some(found) => (steps, difference) = (shrunk, found),
+                None => index += chunk_len,
             }
         }
-        if part == 1 {
+        if chunk_len == 1 {
             break;
         }
-        part = part.div_ceil(2);
+        chunk_len = chunk_len.div_ceil(2);
     }
     let steps: Vec<String> = steps.iter().map(|step| format!("{step:?}\n")).collect();
     panic!("{}{}", steps.concat(), difference.0);
@@ -93,8 +93,8 @@ fn compare(server: &Server, protocol: Protocol, mut steps: Vec<Step>) {
 /// Runs the steps on an empty store. Returns the first mismatch, and truncates the steps after it.
 fn run(server: &Server, protocol: Protocol, steps: &mut Vec<Step>) -> Option<Difference> {
     let mut pair = Pair::new(server, protocol);
-    for (at, step) in steps.iter().enumerate() {
-        let same = match step {
+    for (index, step) in steps.iter().enumerate() {
+        let result = match step {
             Step::Alone(request) => pair.compare(request),
             Step::Transaction(requests) => pair.transaction(requests),
             Step::Select(database) => {
@@ -102,8 +102,8 @@ fn run(server: &Server, protocol: Protocol, steps: &mut Vec<Step>) -> Option<Dif
                 Ok(())
             }
         };
-        if let Err(difference) = same {
-            steps.truncate(at + 1);
+        if let Err(difference) = result {
+            steps.truncate(index + 1);
             return Some(difference);
         }
     }

@@ -6,7 +6,7 @@ use kontiki_kv::table;
 
 /// Set `KONTIKI_REWRITE=1` to regenerate the page.
 #[test]
-fn the_page_of_commands_is_up_to_date() {
+fn command_reference_is_up_to_date() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/commands.md");
     if std::env::var_os("KONTIKI_REWRITE").is_some() {
         std::fs::write(&path, table::page()).expect("the page can be written");

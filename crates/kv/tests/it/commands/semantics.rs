@@ -34,7 +34,7 @@ fn error(text: &str) -> Reply {
 }
 
 #[test]
-fn relative_times_count_from_the_log_time_at_apply() {
+fn relative_expiry_uses_log_time() {
     let mut model = Model::default();
     model.now = LogTime(5_000);
     for line in ["SET k v EX 10", "SETEX k 10 v", "PSETEX k 10000 v", "SET k v PXAT 15000"] {
@@ -48,7 +48,7 @@ fn relative_times_count_from_the_log_time_at_apply() {
 }
 
 #[test]
-fn a_key_ends_when_the_log_time_reaches_its_expiry() {
+fn key_expires_at_log_time() {
     let mut model = Model::default();
     run(&mut model, "SET k v PXAT 1500");
     model.now = LogTime(1_499);
@@ -63,7 +63,7 @@ fn a_key_ends_when_the_log_time_reaches_its_expiry() {
 }
 
 #[test]
-fn an_exec_runs_only_if_nothing_watched_has_changed() {
+fn exec_aborts_if_watched_key_changed() {
     let mut model = Model::default();
     run(&mut model, "SET a 1");
     let watch = |model: &Model, key: &'static str| {
@@ -94,7 +94,7 @@ fn an_exec_runs_only_if_nothing_watched_has_changed() {
 }
 
 #[test]
-fn the_native_api_compares_versions_of_live_keys() {
+fn native_api_compares_versions() {
     let mut model = Model::default();
     let key = Bytes::from_static(b"k");
     let put = |version| Write::PutIfVersion {
@@ -132,7 +132,7 @@ fn the_native_api_compares_versions_of_live_keys() {
 }
 
 #[test]
-fn values_grow_up_to_the_limit_and_not_beyond() {
+fn value_size_is_limited() {
     let too_long = error("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
     let mut model = Model::default();
     let last = MAX_VALUE_BYTES - 1;
@@ -154,7 +154,7 @@ fn values_grow_up_to_the_limit_and_not_beyond() {
 }
 
 #[test]
-fn writes_that_change_nothing_keep_the_version() {
+fn no_op_writes_keep_version() {
     let mut model = Model::default();
     run(&mut model, "MSET k v a b");
     let before = model.version(b"k");
@@ -179,7 +179,7 @@ fn writes_that_change_nothing_keep_the_version() {
 }
 
 #[test]
-fn object_and_memory_answer_what_is_known() {
+fn object_and_memory_introspection() {
     let mut model = Model::default();
     for (value, encoding) in [
         ("0", "int"),
@@ -199,7 +199,7 @@ fn object_and_memory_answer_what_is_known() {
 }
 
 #[test]
-fn a_random_key_is_the_callers_choice() {
+fn randomkey_depends_on_choice() {
     let mut model = Model::default();
     assert_eq!(run(&mut model, "RANDOMKEY"), Reply::Nil);
     run(&mut model, "MSET a 1 b 2 c 3");
@@ -215,7 +215,7 @@ fn a_random_key_is_the_callers_choice() {
 }
 
 #[test]
-fn commands_name_their_keys_and_slots() {
+fn commands_report_keys_and_slots() {
     let keys = |line: &str| parsed(line).keys().into_iter().cloned().collect::<Vec<_>>();
     assert_eq!(keys("MSET a 1 b 2"), ["a", "b"]);
     assert_eq!(keys("BITOP AND to a b"), ["to", "a", "b"]);
@@ -246,7 +246,7 @@ fn walk(model: &mut Model, count: u64, mut between: impl FnMut(&mut Model)) -> (
         }));
         steps += 1;
         cursor = std::str::from_utf8(next).unwrap().parse().unwrap();
-        assert!(cursor < 1 << 53, "a double holds it");
+        assert!(cursor < 1 << 53, "the cursor fits in a double");
         if cursor == 0 {
             return (found, steps);
         }
@@ -255,7 +255,7 @@ fn walk(model: &mut Model, count: u64, mut between: impl FnMut(&mut Model)) -> (
 }
 
 #[test]
-fn scan_meets_every_key_that_stays() {
+fn scan_returns_every_stable_key() {
     let mut model = Model::default();
     for key in 0..2000 {
         // Put half of the keys in one slot.
@@ -274,12 +274,12 @@ fn scan_meets_every_key_that_stays() {
     });
     let unique: BTreeSet<&Bytes> = found.iter().collect();
     assert_eq!(unique.len(), found.len(), "no key twice");
-    let stays = unique.iter().filter(|key| key.as_ref().windows(6).any(|part| part == b"stays:"));
-    assert_eq!(stays.count(), 2000);
+    let stable = unique.iter().filter(|key| key.as_ref().windows(6).any(|part| part == b"stays:"));
+    assert_eq!(stable.count(), 2000);
 }
 
 #[test]
-fn scan_makes_even_steps_within_one_slot() {
+fn scan_pages_evenly_within_slot() {
     let mut model = Model::default();
     for key in 0..5000 {
         model.put(format!("{{one}}:a-long-common-prefix:{key:08}").as_bytes(), Bytes::new(), None);
@@ -292,7 +292,7 @@ fn scan_makes_even_steps_within_one_slot() {
 }
 
 #[test]
-fn any_cursor_is_a_place() {
+fn any_cursor_is_valid() {
     let mut model = Model::default();
     run(&mut model, "MSET a 1 b 2");
     for cursor in [1, 5, 1 << 39, (1 << 53) - 1, 1 << 53, u64::MAX] {
@@ -302,30 +302,31 @@ fn any_cursor_is_a_place() {
         assert_eq!(parts[0], bulk("0"), "{cursor}");
     }
     for key in ["", "a", "{tag}x", "another"] {
-        let place = ScanPosition::of(key.as_bytes());
-        assert_eq!(ScanPosition::from_cursor(place.cursor()), place);
-        assert_eq!(place.slot(), Slot::of(key.as_bytes()));
+        let position = ScanPosition::of(key.as_bytes());
+        assert_eq!(ScanPosition::from_cursor(position.cursor()), position);
+        assert_eq!(position.slot(), Slot::of(key.as_bytes()));
     }
 }
 
 #[test]
 fn each_member_is_popped_once() {
-    for names in ["", "n"] {
+    for prefix in ["", "n"] {
         let mut model = Model::default();
-        let members: BTreeSet<String> = (0..300).map(|number| format!("{names}{number}")).collect();
+        let members: BTreeSet<String> =
+            (0..300).map(|number| format!("{prefix}{number}")).collect();
         members.iter().for_each(|member| drop(run(&mut model, &format!("SADD k {member}"))));
         let mut popped = BTreeSet::new();
         for seed in 0.. {
             let line = if seed % 2 == 0 { "SPOP k 7" } else { "SPOP k" };
             let args: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
             let Ok(Parsed::Write(pop)) = parse(&args, seed) else { panic!("{line}") };
-            let gone = match pop.execute(&mut model) {
-                Reply::Set(gone) if gone.is_empty() => break,
-                Reply::Set(gone) => gone,
+            let members_popped = match pop.execute(&mut model) {
+                Reply::Set(members_popped) if members_popped.is_empty() => break,
+                Reply::Set(members_popped) => members_popped,
                 Reply::Nil => break,
                 one => vec![one],
             };
-            for member in gone {
+            for member in members_popped {
                 let Reply::Bulk(member) = member else { panic!("{member:?}") };
                 assert!(popped.insert(String::from_utf8(member.to_vec()).unwrap()));
             }
@@ -336,18 +337,18 @@ fn each_member_is_popped_once() {
 }
 
 #[test]
-fn what_becomes_too_large_is_refused_and_changes_nothing() {
+fn oversized_collection_is_rejected() {
     let mut model = Model::default();
     let long = "x".repeat((128 << 20) / 18);
     for number in 0..10 {
         run(&mut model, &format!("SADD a a{number}{long}"));
         run(&mut model, &format!("ZADD b 1 b{number}{long}"));
     }
-    let is_refused = |reply| matches!(reply, Reply::Error(text) if text.ends_with(b" MiB"));
+    let is_rejected = |reply| matches!(reply, Reply::Error(text) if text.ends_with(b" MiB"));
     run(&mut model, "SET to before");
-    assert!(is_refused(run(&mut model, "ZUNIONSTORE to 2 a b")));
+    assert!(is_rejected(run(&mut model, "ZUNIONSTORE to 2 a b")));
     assert_eq!(run(&mut model, "GET to"), bulk("before"));
     let mut grow = |number| run(&mut model, &format!("SADD a c{number}{long}"));
-    assert_eq!((0..10).find(|number| is_refused(grow(*number))), Some(7));
+    assert_eq!((0..10).find(|number| is_rejected(grow(*number))), Some(7));
     assert_eq!(run(&mut model, "SCARD a"), Reply::Integer(17));
 }

@@ -95,10 +95,10 @@ fn take(group: &mut Group, seq: u64, key: &Bytes, step: TxnStep) -> Verdict {
     group.write(Write::of(CLIENT, seq, Slot::of(key), &write).proposal())
 }
 
-fn hold((group, key): &mut (Group, Bytes), home: &Bytes) -> Values {
+fn hold((group, key): &mut (Group, Bytes), coordinator: &Bytes) -> Values {
     let hold = TxnStep::Hold {
         id: id(),
-        home: Slot::of(home),
+        home: Slot::of(coordinator),
         deadline: LogTime(WINDOW),
         keys: vec![key.clone()],
         unread: Vec::new(),
@@ -106,20 +106,21 @@ fn hold((group, key): &mut (Group, Bytes), home: &Bytes) -> Values {
         frees: false,
         stamp: None,
     };
-    let Verdict::Done(reply) = take(group, 8, key, hold) else { panic!("not held") };
+    let Verdict::Done(reply) = take(group, 8, key, hold) else { panic!("the prepare failed") };
     Values::read(&reply).unwrap()
 }
 
 /// Commits at the coordinator, and returns its reply and the decision for the participant.
 fn decide((group, key): &mut (Group, Bytes), other: &Bytes, Values(mut values): Values) -> Told {
     let held = vec![(other.clone(), values.pop().unwrap())];
-    let (home, own, write) = (Slot::of(key), vec![key.clone()], Box::new(write("SWAPDB 0 1")));
-    let decision = Decision { id: id(), home, own, held, write, stamp: None };
+    let (coordinator, own, write) =
+        (Slot::of(key), vec![key.clone()], Box::new(write("SWAPDB 0 1")));
+    let decision = Decision { id: id(), home: coordinator, own, held, write, stamp: None };
     let Verdict::Done(reply) = take(group, 9, key, TxnStep::Decide(decision)) else {
-        panic!("not decided")
+        panic!("the commit failed")
     };
-    let unsettled = Unresolved::read(&group.ask(&Read::Unsettled {})).unwrap();
-    (reply, unsettled.decided.into_iter().next().unwrap().1.keys)
+    let unresolved = Unresolved::read(&group.ask(&Read::Unsettled {})).unwrap();
+    (reply, unresolved.decided.into_iter().next().unwrap().1.keys)
 }
 
 type Told = (Reply, Vec<(Bytes, Change)>);
@@ -146,65 +147,71 @@ fn name(from: u16, to: u16) -> String {
 }
 
 #[test]
-fn both_groups_exchange_their_keys_and_stand_still_until_they_have() {
-    let [mut first, mut home] = groups();
+fn swaps_both_groups_under_lock() {
+    let [mut participant, mut coordinator] = groups();
     let (near, far) = (name(0, MIDDLE - 1), name(MIDDLE, Slot::LAST.get()));
-    put(&mut first.0, 0, &near, "zero");
-    put(&mut home.0, 1, &far, "one");
-    let values = hold(&mut first, &home.1);
+    put(&mut participant.0, 0, &near, "zero");
+    put(&mut coordinator.0, 1, &far, "one");
+    let values = hold(&mut participant, &coordinator.1);
 
-    let is_still = QueryAnswer::Closed { slot: Slot::of(&first.1), gate: Gate::Frozen };
-    assert_eq!(first.0.query_at(&format!("GET {near}"), 0), is_still);
+    let frozen = QueryAnswer::Closed { slot: Slot::of(&participant.1), gate: Gate::Frozen };
+    assert_eq!(participant.0.query_at(&format!("GET {near}"), 0), frozen);
     let other = Write::new(50, 1, &format!("SET {near} 2")).proposal();
-    assert!(matches!(first.0.write(other), Verdict::Closed { gate: Gate::Frozen, .. }));
+    assert!(matches!(participant.0.write(other), Verdict::Closed { gate: Gate::Frozen, .. }));
 
-    let (reply, keys) = decide(&mut home, &first.1, values);
+    let (reply, keys) = decide(&mut coordinator, &participant.1, values);
     assert_eq!(reply, Reply::Ok);
-    assert_eq!((get(&home.0, 0, &far), get(&home.0, 1, &far)), (bulk("one"), Reply::Nil));
+    assert_eq!(
+        (get(&coordinator.0, 0, &far), get(&coordinator.0, 1, &far)),
+        (bulk("one"), Reply::Nil)
+    );
     let release = || TxnStep::Release { id: id(), keys: keys.clone(), record: None };
     // The unlock may be duplicated.
     for seq in [10, 11] {
-        assert_eq!(take(&mut first.0, seq, &first.1, release()), done(Reply::Ok));
-        assert_eq!((get(&first.0, 1, &near), get(&first.0, 0, &near)), (bulk("zero"), Reply::Nil));
+        assert_eq!(take(&mut participant.0, seq, &participant.1, release()), done(Reply::Ok));
+        assert_eq!(
+            (get(&participant.0, 1, &near), get(&participant.0, 0, &near)),
+            (bulk("zero"), Reply::Nil)
+        );
     }
 }
 
 #[test]
-fn a_slot_that_comes_to_a_group_which_has_yet_to_hear_is_not_exchanged_again() {
-    let [mut first, mut home] = groups();
+fn imported_slot_is_not_swapped_twice() {
+    let [mut participant, mut coordinator] = groups();
     let serve = |group: &mut Group, seq, slots: Range| {
         let call = Command::Steward { call: slots.to_bytes() };
         group.write(Write::of(7, seq, Slot::default(), &call).proposal());
     };
     let (near, far) = (name(0, MIDDLE - 1), name(MIDDLE, Slot::LAST.get()));
-    serve(&mut first.0, 1, Range(0, Slot::LAST.get()));
-    put(&mut first.0, 0, &near, "zero");
-    put(&mut first.0, 0, &far, "elsewhere");
-    serve(&mut first.0, 2, Range(0, MIDDLE - 1));
-    let values = hold(&mut first, &home.1);
-    let (_, keys) = decide(&mut home, &first.1, values);
-    serve(&mut first.0, 3, Range(0, Slot::LAST.get()));
-    take(&mut first.0, 10, &first.1, TxnStep::Release { id: id(), keys, record: None });
-    assert_eq!(get(&first.0, 1, &near), bulk("zero"));
-    assert_eq!(get(&first.0, 0, &far), bulk("elsewhere"));
+    serve(&mut participant.0, 1, Range(0, Slot::LAST.get()));
+    put(&mut participant.0, 0, &near, "zero");
+    put(&mut participant.0, 0, &far, "elsewhere");
+    serve(&mut participant.0, 2, Range(0, MIDDLE - 1));
+    let values = hold(&mut participant, &coordinator.1);
+    let (_, keys) = decide(&mut coordinator, &participant.1, values);
+    serve(&mut participant.0, 3, Range(0, Slot::LAST.get()));
+    take(&mut participant.0, 10, &participant.1, TxnStep::Release { id: id(), keys, record: None });
+    assert_eq!(get(&participant.0, 1, &near), bulk("zero"));
+    assert_eq!(get(&participant.0, 0, &far), bulk("elsewhere"));
 }
 
 #[test]
-fn nothing_is_exchanged_while_a_slot_is_missing() {
-    let [mut first, mut home] = groups();
+fn fails_while_a_slot_is_missing() {
+    let [mut participant, mut coordinator] = groups();
     let near = name(0, MIDDLE - 1);
-    put(&mut first.0, 0, &near, "zero");
-    let values = hold(&mut first, &home.1);
+    put(&mut participant.0, 0, &near, "zero");
+    let values = hold(&mut participant, &coordinator.1);
     let call = Command::Steward { call: Range(MIDDLE, Slot::LAST.get() - 1).to_bytes() };
-    home.0.write(Write::of(7, 1, Slot::default(), &call).proposal());
-    let (reply, keys) = decide(&mut home, &first.1, values);
+    coordinator.0.write(Write::of(7, 1, Slot::default(), &call).proposal());
+    let (reply, keys) = decide(&mut coordinator, &participant.1, values);
     assert!(lacked_slots(&reply));
-    take(&mut first.0, 10, &first.1, TxnStep::Release { id: id(), keys, record: None });
-    assert_eq!(get(&first.0, 0, &near), bulk("zero"));
+    take(&mut participant.0, 10, &participant.1, TxnStep::Release { id: id(), keys, record: None });
+    assert_eq!(get(&participant.0, 0, &near), bulk("zero"));
 }
 
 #[test]
-fn a_database_is_exchanged_for_itself_however_large_it_is() {
+fn self_swap_has_no_size_limit() {
     let mut group = Group::new();
     for part in 0..3 {
         let pairs = (0..50_000).map(|number| format!("{part}:{number} 1")).collect::<Vec<_>>();
@@ -216,13 +223,13 @@ fn a_database_is_exchanged_for_itself_however_large_it_is() {
 }
 
 #[test]
-fn an_exchange_in_one_group_waits_for_keys_that_are_held() {
+fn local_swap_waits_for_locks() {
     let key = Bytes::from("held");
-    let mut one = (group(Range(0, Slot::LAST.get())), key.clone());
-    hold(&mut one, &key);
+    let mut single = (group(Range(0, Slot::LAST.get())), key.clone());
+    hold(&mut single, &key);
     let exchange = || Write::new(50, 1, "SWAPDB 0 1").proposal();
-    assert!(matches!(one.0.write(exchange()), Verdict::Closed { gate: Gate::Frozen, .. }));
+    assert!(matches!(single.0.write(exchange()), Verdict::Closed { gate: Gate::Frozen, .. }));
     let release = TxnStep::Release { id: id(), keys: vec![(key.clone(), None)], record: None };
-    take(&mut one.0, 10, &key, release);
-    assert_eq!(one.0.write(exchange()), done(Reply::Ok));
+    take(&mut single.0, 10, &key, release);
+    assert_eq!(single.0.write(exchange()), done(Reply::Ok));
 }

@@ -10,9 +10,9 @@ use crate::support::group::{Group, Write, args};
 
 const NOW: u64 = 1_700_000_000_000;
 
-fn group_at(level: ClusterVersion) -> Group {
+fn group_at(cluster_version: ClusterVersion) -> Group {
     let mut group = Group::new();
-    group.apply(&[Proposal::level(LogTime(NOW), level)]);
+    group.apply(&[Proposal::level(LogTime(NOW), cluster_version)]);
     group
 }
 
@@ -33,7 +33,8 @@ fn acl(group: &mut Group, request: &str) -> Result<Users, Reply> {
     users::answered(answer).map(|(_, users)| users)
 }
 
-/// Executes a request whose first argument is a system key, as the log of an earlier release can contain it.
+/// Executes a request whose first argument is a system key, as the log of an earlier release can
+/// contain it.
 fn on_system_key(group: &mut Group, request: &str) -> Reply {
     let mut args = args(request);
     args[1] = key_in(SYSTEM_DATABASE, &args[1]).into();
@@ -45,9 +46,9 @@ fn rules(users: &Users, name: &str) -> String {
 }
 
 #[test]
-fn key_patterns_that_add_up_to_all_keys_stay_readable() {
-    for level in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
-        let mut group = group_at(level);
+fn merged_key_patterns_stay_readable() {
+    for cluster_version in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
+        let mut group = group_at(cluster_version);
         acl(&mut group, "ACL SETUSER u on %R~* ~app:* +@all").unwrap();
         acl(&mut group, "ACL SETUSER u %W~*").unwrap();
         let users = acl(&mut group, "ACL SETUSER v on").unwrap();
@@ -57,7 +58,7 @@ fn key_patterns_that_add_up_to_all_keys_stay_readable() {
 
 /// The expected values were read from a node of release 3559ac7.
 #[test]
-fn cluster_version_2_stores_the_bytes_of_older_replicas() {
+fn version_2_encoding_is_stable() {
     let mut group = group_at(ClusterVersion::SECOND);
     for (request, expected) in [
         ("ACL SETUSER a ~x %RW~* +select|0 -@connection +get -@string -get", &b"\x01\x01\x01a\x08\x03off\x02~x\x02~*\x0dresetchannels\x05-@all\x09+select|0\x0c-@connection\x08-@string"[..]),
@@ -72,32 +73,32 @@ fn cluster_version_2_stores_the_bytes_of_older_replicas() {
 }
 
 #[test]
-fn unreadable_users_are_an_error_until_the_next_change() {
-    for level in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
-        for damage in
+fn corrupt_users_fail_until_rewritten() {
+    for cluster_version in [ClusterVersion::SECOND, ClusterVersion::THIRD] {
+        for corruption in
             [&["SET users x"][..], &["SETRANGE users 7 x"], &["DEL users", "LPUSH users x"]]
         {
-            let mut group = group_at(level);
+            let mut group = group_at(cluster_version);
             let before = acl(&mut group, "ACL SETUSER ann on nopass").unwrap();
-            for request in damage {
+            for request in corruption {
                 on_system_key(&mut group, request);
             }
             assert_eq!(acl(&mut group, "AUTH ann x"), Err(Reply::Error(UNREADABLE.into())));
             acl(&mut group, "ACL SETUSER bob on").unwrap();
             let after = acl(&mut group, "ACL LIST").unwrap();
-            assert!(after.get(b"ann").is_none() && after.get(b"bob").is_some(), "{damage:?}");
-            assert!(after.version >= before.version, "{damage:?}");
+            assert!(after.get(b"ann").is_none() && after.get(b"bob").is_some(), "{corruption:?}");
+            assert!(after.version >= before.version, "{corruption:?}");
         }
     }
 }
 
 #[test]
-fn unreadable_libraries_are_an_error_until_the_next_change() {
-    for damage in ["SET functions x", "HSET functions l x"] {
+fn corrupt_libraries_fail_until_rewritten() {
+    for corruption in ["SET functions x", "HSET functions l x"] {
         let mut group = group_at(ClusterVersion::SECOND);
-        on_system_key(&mut group, damage);
+        on_system_key(&mut group, corruption);
         for request in ["FUNCTION LIST", "FUNCTION DUMP", "FCALL f x"] {
-            assert!(matches!(group.query(request), Reply::Error(_)), "{damage}: {request}");
+            assert!(matches!(group.query(request), Reply::Error(_)), "{corruption}: {request}");
         }
         let mut run = |request| execute(&mut group, crate::support::group::parsed(request));
         assert_eq!(run("FUNCTION DELETE l"), Reply::Error("ERR Library not found".into()));

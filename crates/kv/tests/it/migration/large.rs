@@ -8,7 +8,7 @@ use crate::support::group::{Write, parsed, read};
 use crate::support::model::Model;
 
 #[test]
-fn large_collections_move_page_by_page() {
+fn large_collections_migrate_page_by_page() {
     for changes_at in [None, Some(20), Some(60)] {
         let mut cluster = Cluster::new();
         cluster.limits = Limits { chunk_bytes: 3_000, freeze_bytes: 500 };
@@ -56,9 +56,9 @@ fn large_collections_move_page_by_page() {
         });
         assert!(steps > 30, "{steps} steps");
         let [first, second] = &mut cluster.groups;
-        for look in ["LRANGE {k}list 0 -1", "SMEMBERS {k}set", "HGETALL {k}hash", "DBSIZE"] {
-            let expected = QueryAnswer::Reply(read(look).execute(&model));
-            assert_eq!(second.query(look), expected, "{look}, leaders at {changes_at:?}");
+        for query in ["LRANGE {k}list 0 -1", "SMEMBERS {k}set", "HGETALL {k}hash", "DBSIZE"] {
+            let expected = QueryAnswer::Reply(read(query).execute(&model));
+            assert_eq!(second.query(query), expected, "{query}, leaders at {changes_at:?}");
         }
         assert_eq!(first.rows_left(), 0);
     }

@@ -20,7 +20,7 @@ fn filled(keys: u64) -> Group {
 }
 
 #[test]
-fn a_flush_hides_everything_at_once_and_deletes_it_bit_by_bit() {
+fn flush_is_immediate_and_gc_incremental() {
     let mut group = filled(2_000);
     let full = group.rows();
     assert_eq!(group.run("FLUSHALL"), Reply::Ok);
@@ -38,11 +38,11 @@ fn a_flush_hides_everything_at_once_and_deletes_it_bit_by_bit() {
     group.run("SET key1 new");
     assert_eq!(group.query("DBSIZE"), Reply::Integer(1));
     assert_eq!(group.query("KEYS *"), Reply::Array(vec![bulk("key1")]));
-    let left = group.rows();
+    let rows_before = group.rows();
     for number in 0..100 {
         group.run(&format!("SET again{number} v"));
     }
-    assert!(group.rows() < left, "writing goes slower than deleting");
+    assert!(group.rows() < rows_before, "garbage collection outpaces writes");
     while group.machine.tidy().unwrap() {}
     assert_eq!(group.machine.dead_rows().unwrap(), 0);
     assert_eq!(group.query("DBSIZE"), Reply::Integer(101));
@@ -55,7 +55,7 @@ fn a_flush_hides_everything_at_once_and_deletes_it_bit_by_bit() {
 /// Garbage collection must not delete rows written after the flush (rule "slot incarnations"), even
 /// across a restart and repeated flushes.
 #[test]
-fn the_deleter_never_eats_new_keys() {
+fn gc_keeps_new_keys() {
     let mut group = filled(1_000);
     for round in 0..5 {
         group.run("FLUSHALL");
@@ -75,7 +75,7 @@ fn the_deleter_never_eats_new_keys() {
 
 /// Garbage collection is partway through a high slot when a flush leaves dead rows in a lower one.
 #[test]
-fn a_flush_during_the_deletion_of_another_is_not_forgotten() {
+fn flush_during_gc_is_collected() {
     let (low, high) = ("{foo}", "{a}");
     assert!(Slot::of(low.as_bytes()) < Slot::of(high.as_bytes()));
     let mut group = Group::new();
@@ -94,7 +94,7 @@ fn a_flush_during_the_deletion_of_another_is_not_forgotten() {
 }
 
 #[test]
-fn a_flush_leaves_completion_records_and_versions() {
+fn flush_keeps_records_and_versions() {
     let mut group = Group::new();
     let incr = Write::new(1, 1, "INCR n");
     group.write(incr.clone().proposal());
@@ -107,12 +107,16 @@ fn a_flush_leaves_completion_records_and_versions() {
     let flush = Write::new(2, 1, "FLUSHALL");
     group.write(flush.clone().proposal());
     group.run("SET later v");
-    assert_eq!(group.write(flush.proposal()), done(Reply::Ok), "a retried flush is not a second");
+    assert_eq!(
+        group.write(flush.proposal()),
+        done(Reply::Ok),
+        "a retried flush does not run again"
+    );
     assert_eq!(group.query("GET later"), bulk("v"));
 }
 
 #[test]
-fn a_flush_within_a_batch_splits_it() {
+fn flush_within_batch_keeps_later_writes() {
     let mut group = filled(10);
     let verdicts = group.apply(&[
         Write::new(101, 1, "SET before v PX 100").proposal(),
@@ -129,28 +133,28 @@ fn a_flush_within_a_batch_splits_it() {
 }
 
 #[test]
-fn a_scan_meets_every_key_once_in_small_steps_and_beside_litter() {
+fn scan_skips_garbage() {
     let mut group = filled(500);
     group.run("FLUSHALL");
     for number in 0..300 {
         group.run(&format!("SET key{number} v"));
         group.run(&format!("SET {{tag}}{number} v"));
     }
-    let mut met = BTreeSet::new();
+    let mut seen = BTreeSet::new();
     let mut cursor = "0".to_string();
     loop {
         let Reply::Array(answer) = group.query(&format!("SCAN {cursor} COUNT 7")) else { panic!() };
         let [Reply::Bulk(next), Reply::Array(keys)] = &answer[..] else { panic!("{answer:?}") };
         for key in keys {
             let Reply::Bulk(key) = key else { panic!("{key:?}") };
-            assert!(met.insert(key.clone()), "{key:?} twice");
+            assert!(seen.insert(key.clone()), "{key:?} twice");
         }
         cursor = String::from_utf8(next.to_vec()).unwrap();
         if cursor == "0" {
             break;
         }
     }
-    assert_eq!(met.len(), 600);
+    assert_eq!(seen.len(), 600);
     assert_eq!(group.query("DBSIZE"), Reply::Integer(600));
 }
 
@@ -177,7 +181,7 @@ fn dbsize_counts_every_key_once() {
 }
 
 #[test]
-fn random_keys_are_drawn_from_all() {
+fn randomkey_covers_all_keys() {
     let mut group = Group::new();
     for number in 0..20 {
         group.run(&format!("SET {{same}}{number} v"));
@@ -196,7 +200,7 @@ fn random_keys_are_drawn_from_all() {
 }
 
 #[test]
-fn sent_back_and_refused_writes_count_as_nothing() {
+fn deferred_flush_has_no_effect() {
     let mut group = Group::new();
     let second = Write::new(1, 2, "FLUSHALL").low(1).after(1);
     group.run("SET k v");

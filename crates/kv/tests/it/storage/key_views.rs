@@ -9,8 +9,8 @@ use kontiki_types::{LogTime, Slot};
 use crate::support::group::{Group, Write};
 
 fn view(group: &Group) -> KeyView<<kontiki_kv::MemStore as Store>::View> {
-    let taken = group.machine.store().view().unwrap();
-    KeyView::open(taken, group.machine.applied()).unwrap()
+    let store_view = group.machine.store().view().unwrap();
+    KeyView::open(store_view, group.machine.applied()).unwrap()
 }
 
 /// Reads all parts in pages of about `bytes_max` bytes, and checks that each key appears once.
@@ -42,7 +42,7 @@ fn read(
 }
 
 #[test]
-fn every_key_is_in_one_part_once_as_it_was_when_the_view_was_taken() {
+fn parts_cover_each_key_once() {
     let mut group = Group::new();
     let mut expected = BTreeMap::new();
     for number in 0..700 {
@@ -63,10 +63,10 @@ fn every_key_is_in_one_part_once_as_it_was_when_the_view_was_taken() {
     group.run("FLUSHALL");
     group.run("SET a/new key");
     for prefix in ["", "a/", "b/", "a/{one}", "b/{one}1", "c"] {
-        let mut of_prefix = expected.clone();
-        of_prefix.retain(|key, _| key.starts_with(prefix));
+        let mut matching = expected.clone();
+        matching.retain(|key, _| key.starts_with(prefix));
         for (parts, bytes_max) in [(1, 1), (1, 1 << 20), (4, 100), (100, 1), (1000, 1000)] {
-            assert!(read(&view, prefix, parts, bytes_max) == of_prefix, "{prefix} {parts}");
+            assert!(read(&view, prefix, parts, bytes_max) == matching, "{prefix} {parts}");
         }
     }
 }
@@ -74,7 +74,7 @@ fn every_key_is_in_one_part_once_as_it_was_when_the_view_was_taken() {
 // The rows of a migrated slot remain until they are garbage collected. They must be hidden, because
 // another group owns the keys.
 #[test]
-fn slots_that_are_not_served_have_no_keys() {
+fn unserved_slots_are_hidden() {
     let mut group = Group::new();
     for number in 0..300 {
         group.run(&format!("SET {number} {number}"));
@@ -91,7 +91,7 @@ fn slots_that_are_not_served_have_no_keys() {
 }
 
 #[test]
-fn parts_are_about_equal_also_within_one_slot() {
+fn parts_are_balanced_within_slot() {
     let mut group = Group::new();
     for number in 0..4000 {
         group.run(&format!("SET {{t}}{number} v"));
@@ -114,7 +114,7 @@ fn parts_are_about_equal_also_within_one_slot() {
 }
 
 #[test]
-fn keys_that_are_due_and_those_a_flush_left_behind_are_not_there() {
+fn expired_and_flushed_keys_are_hidden() {
     let mut group = Group::new();
     group.run("SET flushed v");
     group.run("FLUSHALL");
@@ -133,7 +133,7 @@ fn keys_that_are_due_and_those_a_flush_left_behind_are_not_there() {
 }
 
 #[test]
-fn a_key_that_looks_like_a_cursor_is_paged_over() {
+fn cursor_like_key_is_escaped() {
     let mut group = Group::new();
     for number in 0..20 {
         let key = [&b"\xffdb\xfe\xfd\x12"[..], format!("some key {number}").as_bytes()].concat();

@@ -100,23 +100,24 @@ impl Base for Cold {
     }
 }
 
-/// Runs `command` with the arguments that `each` gives for every element.
-fn fill(group: &mut Group, command: &str, each: impl Fn(usize, String) -> String) {
-    let all: Vec<_> = (0..ELEMENTS).map(|at| each(at, format!("element-number-{at:06}"))).collect();
-    for some in all.chunks(5000) {
-        group.run(&format!("{command} {}", some.join(" ")));
+/// Runs `command` with the arguments that `arguments` gives for every element.
+fn fill(group: &mut Group, command: &str, arguments: impl Fn(usize, String) -> String) {
+    let all: Vec<_> =
+        (0..ELEMENTS).map(|index| arguments(index, format!("element-number-{index:06}"))).collect();
+    for chunk in all.chunks(5000) {
+        group.run(&format!("{command} {}", chunk.join(" ")));
     }
 }
 
 #[test]
-fn a_selective_search_reads_few_pages_and_a_wide_one_runs_in_the_background() {
+fn selective_search_is_inline_and_wide_one_offloaded() {
     let mut group = Group::new();
     fill(&mut group, "RPUSH list", |_, element| element);
     fill(&mut group, "SADD set", |_, element| element);
     // A grid of 200 by 150 points, a tenth of a degree apart.
     let tenths = |tenths: usize| tenths as f64 / 10.0;
-    fill(&mut group, "GEOADD geo", |at, element| {
-        format!("{} {} {element}", tenths(at % 200), tenths(at / 200))
+    fill(&mut group, "GEOADD geo", |index, element| {
+        format!("{} {} {element}", tenths(index % 200), tenths(index / 200))
     });
     group.run("SADD few element-number-000007 element-number-020000 other");
     let cold = Cold::of(&group);
@@ -150,13 +151,13 @@ fn a_selective_search_reads_few_pages_and_a_wide_one_runs_in_the_background() {
         "ZINTERCARD 2 geo set",
         "GEOSEARCH geo FROMLONLAT 10 7 BYRADIUS 5000 km COUNT 3",
     ] {
-        let Asked::Aside(aside) = ask(request) else { panic!("{request} was not offloaded") };
-        assert_eq!(QueryAnswer::Reply(aside.answer().unwrap()), expected(request), "{request}");
+        let Asked::Aside(offloaded) = ask(request) else { panic!("{request} was not offloaded") };
+        assert_eq!(QueryAnswer::Reply(offloaded.answer().unwrap()), expected(request), "{request}");
     }
 }
 
 #[test]
-fn a_script_loads_a_collection_only_to_read_its_elements() {
+fn script_loads_pages_only_for_elements() {
     let mut group = Group::new();
     fill(&mut group, "RPUSH list", |_, element| element);
     let mut cold = Cold::of(&group);

@@ -37,9 +37,9 @@ fn pages(group: &Group) -> usize {
 /// Returns a random command on one of a few keys, each of which usually has a fixed type.
 fn request(random: &mut Random, grows: bool) -> String {
     let mut below = |end: u64| random.below(end);
-    let element = |of: u64| format!("{of}{}", "x".repeat((of * of % 70) as usize));
-    let (one, two, at) = (element(below(3000)), element(below(3000)), below(2000));
-    let some: Vec<String> = (0..2 + below(12)).map(|_| element(below(3000))).collect();
+    let element = |number: u64| format!("{number}{}", "x".repeat((number * number % 70) as usize));
+    let (first, second, index) = (element(below(3000)), element(below(3000)), below(2000));
+    let elements: Vec<String> = (0..2 + below(12)).map(|_| element(below(3000))).collect();
     let (key, other) = (below(2), below(2));
     let grown = if grows { 8 } else { 3 };
     match (below(5), below(10) < grown) {
@@ -54,29 +54,33 @@ fn request(random: &mut Random, grows: bool) -> String {
                 _ => format!("SET {{k}}{kind}{key} string"),
             }
         }
-        (0, true) if below(2) == 0 => format!("LPUSH {{k}}list{key} {}", some.join(" ")),
-        (0, true) => format!("RPUSH {{k}}list{key} {}", some.join(" ")),
+        (0, true) if below(2) == 0 => format!("LPUSH {{k}}list{key} {}", elements.join(" ")),
+        (0, true) => format!("RPUSH {{k}}list{key} {}", elements.join(" ")),
         (0, false) => match below(6) {
-            0 => format!("LSET {{k}}list{key} {at} {one}"),
-            1 => format!("LREM {{k}}list{key} 1 {one}"),
-            2 => format!("LINSERT {{k}}list{key} BEFORE {one} {two}"),
-            3 => format!("LTRIM {{k}}list{key} 3 {}", 900 + at),
+            0 => format!("LSET {{k}}list{key} {index} {first}"),
+            1 => format!("LREM {{k}}list{key} 1 {first}"),
+            2 => format!("LINSERT {{k}}list{key} BEFORE {first} {second}"),
+            3 => format!("LTRIM {{k}}list{key} 3 {}", 900 + index),
             4 => format!("LMOVE {{k}}list{key} {{k}}list{other} LEFT RIGHT"),
             _ => format!("RPOP {{k}}list{key} 2"),
         },
-        (1, true) => format!("SADD {{k}}set{key} {}", some.join(" ")),
+        (1, true) => format!("SADD {{k}}set{key} {}", elements.join(" ")),
         (1, false) if below(30) == 0 => {
             format!("SUNIONSTORE {{k}}set{key} {{k}}set0 {{k}}set1")
         }
-        (1, false) => format!("SREM {{k}}set{key} {one} {two}"),
-        (2, true) => format!("HSET {{k}}hash{key} {}", some.join(" v ") + " v"),
-        (2, false) => format!("HDEL {{k}}hash{key} {one} {two}"),
-        (3, true) => format!("ZADD {{k}}zset{key} {at} {}", some.join(&format!(" {at}.5 "))),
-        (3, false) if below(30) == 0 => format!("ZREMRANGEBYRANK {{k}}zset{key} {at} {}", at + 20),
-        (3, false) => format!("ZREM {{k}}zset{key} {one} {two}"),
-        (_, true) => format!("XADD {{k}}stream{key} * field {one}"),
+        (1, false) => format!("SREM {{k}}set{key} {first} {second}"),
+        (2, true) => format!("HSET {{k}}hash{key} {}", elements.join(" v ") + " v"),
+        (2, false) => format!("HDEL {{k}}hash{key} {first} {second}"),
+        (3, true) => {
+            format!("ZADD {{k}}zset{key} {index} {}", elements.join(&format!(" {index}.5 ")))
+        }
+        (3, false) if below(30) == 0 => {
+            format!("ZREMRANGEBYRANK {{k}}zset{key} {index} {}", index + 20)
+        }
+        (3, false) => format!("ZREM {{k}}zset{key} {first} {second}"),
+        (_, true) => format!("XADD {{k}}stream{key} * field {first}"),
         _ => match below(3) {
-            0 => format!("XTRIM {{k}}stream{key} MAXLEN {}", 200 + at),
+            0 => format!("XTRIM {{k}}stream{key} MAXLEN {}", 200 + index),
             1 => format!("XGROUP CREATE {{k}}stream{key} group{} 0 MKSTREAM", below(3)),
             _ => format!("XREADGROUP GROUP group0 me COUNT 3 STREAMS {{k}}stream{key} >"),
         },
@@ -104,10 +108,10 @@ fn run(seed: u64) {
     let (mut group, mut model) = (Group::new(), Model::default());
     let mut others = [Group::new(), Group::new()];
     // A second replica applies the same entries in large batches.
-    let (mut late, mut waiting, mut answers) = (Group::new(), Vec::new(), Vec::new());
+    let (mut batched, mut pending, mut answers) = (Group::new(), Vec::new(), Vec::new());
     let limit = Limit { bytes: u64::MAX, policy: Policy::Refuse };
-    late.machine.set_limit(limit);
-    let mut most = 0;
+    batched.machine.set_limit(limit);
+    let mut pages_max = 0;
     for step in 0..2500_u64 {
         let now = step / 10;
         let request = request(&mut random, step % 1250 < 900);
@@ -118,48 +122,48 @@ fn run(seed: u64) {
         others.iter_mut().for_each(|other| assert_eq!(other.write(entry.clone()), verdict));
         let expected = Verdict::Done(write.execute(&mut model));
         assert_eq!(verdict, expected, "seed {seed}, {step}: {request}");
-        waiting.push(entry);
+        pending.push(entry);
         answers.push(verdict);
         if random.below(40) == 0 {
             let check = Proposal::check(LogTime(now), Check { from: 0, before: None });
             group.apply(std::slice::from_ref(&check));
             others.iter_mut().for_each(|other| drop(other.apply(std::slice::from_ref(&check))));
-            waiting.push(check);
+            pending.push(check);
         }
         // Also compare right after a deletion, while the dead pages still exist.
-        let ends = ["DEL", "REN", "SET"].contains(&&request[..3]);
-        if ends || random.below(80) == 0 || step % 250 == 0 {
-            assert_eq!(late.apply(&waiting), answers, "seed {seed}, {step}");
-            (waiting, answers) = (Vec::new(), Vec::new());
-            assert_eq!(late.machine.checked(), group.machine.checked(), "seed {seed}, {step}");
-            assert_eq!(late.hash(), group.hash(), "seed {seed}, {step}");
+        let deletes = ["DEL", "REN", "SET"].contains(&&request[..3]);
+        if deletes || random.below(80) == 0 || step % 250 == 0 {
+            assert_eq!(batched.apply(&pending), answers, "seed {seed}, {step}");
+            (pending, answers) = (Vec::new(), Vec::new());
+            assert_eq!(batched.machine.checked(), group.machine.checked(), "seed {seed}, {step}");
+            assert_eq!(batched.hash(), group.hash(), "seed {seed}, {step}");
         }
         if step % 250 == 0 {
-            most = most.max(pages(&group));
+            pages_max = pages_max.max(pages(&group));
             if let Some(other) = others.iter().find(|other| other.hash() != group.hash()) {
-                let found = group.machine.differences(&other.machine).unwrap();
-                panic!("seed {seed}, {step}: {}", found.join("\n"));
+                let differences = group.machine.differences(&other.machine).unwrap();
+                panic!("seed {seed}, {step}: {}", differences.join("\n"));
             }
             others = [restarted(&others[0]), from_snapshot(&group)];
             for other in &mut others {
                 other.machine.set_limit(limit);
                 while other.machine.count_expiring().unwrap() {}
-                assert_eq!(other.machine.size(), late.machine.size(), "seed {seed}, {step}");
+                assert_eq!(other.machine.size(), batched.machine.size(), "seed {seed}, {step}");
             }
-            for look in LOOKS {
-                let expected = read(look).execute(&model);
-                assert_eq!(group.query(look), expected, "seed {seed}, {step}: {look}");
-                assert_eq!(others[1].query(look), expected, "seed {seed}, {step}: {look}");
+            for query in LOOKS {
+                let expected = read(query).execute(&model);
+                assert_eq!(group.query(query), expected, "seed {seed}, {step}: {query}");
+                assert_eq!(others[1].query(query), expected, "seed {seed}, {step}: {query}");
             }
         }
     }
-    assert!(most > 100, "{most} pages only");
+    assert!(pages_max > 100, "{pages_max} pages only");
     let keys: Vec<String> = ["list", "set", "hash", "zset", "stream"]
         .iter()
         .flat_map(|kind| [format!("{{k}}{kind}0"), format!("{{k}}{kind}1")])
         .collect();
     group.run(&format!("DEL {}", keys.join(" ")));
-    assert!(pages(&group) > 0, "they go with the entries that follow");
+    assert!(pages(&group) > 0, "later entries collect the pages");
     while let Some(due) = group.machine.next_due() {
         assert!(due <= group.machine.log_time());
         group.apply(&[Proposal::tick(group.machine.log_time())]);
@@ -169,16 +173,16 @@ fn run(seed: u64) {
 }
 
 #[test]
-fn large_collections_do_what_whole_ones_do_on_every_replica() {
+fn paged_collections_match_model() {
     (0..2).for_each(run);
 }
 
 #[test]
-fn a_change_writes_few_pages_and_a_deletion_none() {
+fn update_writes_few_pages_and_delete_none() {
     let mut group = Group::new();
-    for at in 0..300 {
+    for index in 0..300 {
         let members: Vec<String> =
-            (0..100).map(|one| format!("{} m{at}-{one}", at * one)).collect();
+            (0..100).map(|number| format!("{} m{index}-{number}", index * number)).collect();
         group.run(&format!("ZADD big {}", members.join(" ")));
     }
     let before: Vec<(Bytes, Bytes)> = bytes_of(&group);
@@ -196,10 +200,11 @@ fn a_change_writes_few_pages_and_a_deletion_none() {
 
 /// A corrupt page fails only the commands that read it.
 #[test]
-fn after_a_start_a_command_reads_the_pages_that_it_needs() {
+fn commands_read_only_needed_pages() {
     let mut group = Group::new();
-    for at in 0..100 {
-        let members: Vec<String> = (0..100).map(|one| format!("{at} m{at}-{one}")).collect();
+    for index in 0..100 {
+        let members: Vec<String> =
+            (0..100).map(|number| format!("{index} m{index}-{number}")).collect();
         group.run(&format!("ZADD big {}", members.join(" ")));
     }
     let commands = ["ZSCORE big m70-7", "ZRANK big m70-7", "ZCARD big", "ZRANGE big 5000 5001"];
@@ -209,8 +214,8 @@ fn after_a_start_a_command_reads_the_pages_that_it_needs() {
     let (mut failed, mut tried) = (0, 0);
     for page in pages.iter().step_by(7) {
         let mut store = rows.clone();
-        let damaged = Some(Row::from(Bytes::from_static(b"damaged page")));
-        store.commit(&mut vec![(page.clone(), damaged)], group.machine.applied()).unwrap();
+        let corrupt = Some(Row::from(Bytes::from_static(b"damaged page")));
+        store.commit(&mut vec![(page.clone(), corrupt)], group.machine.applied()).unwrap();
         for (command, expected) in commands.iter().zip(&expected) {
             tried += 1;
             let group = Group::over(store.clone());
@@ -225,7 +230,7 @@ fn after_a_start_a_command_reads_the_pages_that_it_needs() {
         }
     }
     assert!(pages.len() > 500 && failed > 0, "{failed} of {tried}, {} pages", pages.len());
-    assert!(failed < tried / 10, "{failed} of {tried} queries came to one damaged page");
+    assert!(failed < tried / 10, "{failed} of {tried} queries read the corrupt page");
 }
 
 fn is_page(key: &Bytes) -> bool {
@@ -238,10 +243,10 @@ fn bytes_of(group: &Group) -> Vec<(Bytes, Bytes)> {
 }
 
 #[test]
-fn clients_neither_see_nor_write_pages() {
+fn pages_are_invisible_to_clients() {
     let mut group = Group::new();
-    for at in 0..200 {
-        group.run(&format!("RPUSH list {}", "x".repeat(200 + at)));
+    for index in 0..200 {
+        group.run(&format!("RPUSH list {}", "x".repeat(200 + index)));
     }
     let rows = group.machine.store().rows();
     let mut keys = rows.filter(|(key, _)| key[0] == 0x30).map(|(key, _)| key.slice(16..));
@@ -257,19 +262,21 @@ fn clients_neither_see_nor_write_pages() {
 
 /// Mimics a backup and restore: each part is written to another store, some of them twice.
 #[test]
-fn views_give_large_collections_in_parts_that_make_the_same_again() {
+fn view_parts_rebuild_large_collections() {
     let mut group = Group::new();
     let long = "x".repeat(1500);
-    for at in 0..150_u32 {
-        let element = |of: u32| format!("{}{long}", at * 10 + of);
-        let (all, fields) = ((0..10).map(element), (0..10).map(|of| format!("{of}-{at} {long}")));
+    for index in 0..150_u32 {
+        let element = |number: u32| format!("{}{long}", index * 10 + number);
+        let (all, fields) =
+            ((0..10).map(element), (0..10).map(|number| format!("{number}-{index} {long}")));
         let all = all.collect::<Vec<_>>().join(" ");
         group.run(&format!("RPUSH {{k}}list {all}"));
         group.run(&format!("SADD {{k}}set {all}"));
         group.run(&format!("HSET {{k}}hash {}", fields.collect::<Vec<_>>().join(" ")));
-        group.run(&format!("ZADD {{k}}zset {at} {}", all.replace(' ', " 5 ")));
-        (0..10)
-            .for_each(|of| drop(group.run(&format!("XADD {{k}}stream {}-{of} f {long}", at + 1))));
+        group.run(&format!("ZADD {{k}}zset {index} {}", all.replace(' ', " 5 ")));
+        (0..10).for_each(|number| {
+            drop(group.run(&format!("XADD {{k}}stream {}-{number} f {long}", index + 1)))
+        });
     }
     group.run("XGROUP CREATE {k}stream g 0");
     group.run("XREADGROUP GROUP g c COUNT 7 STREAMS {k}stream >");
@@ -297,7 +304,7 @@ fn views_give_large_collections_in_parts_that_make_the_same_again() {
         }
     }
     assert!(parts > 20, "{parts} parts");
-    for look in [
+    for query in [
         "LRANGE {k}list 0 -1",
         "SMEMBERS {k}set",
         "HGETALL {k}hash",
@@ -306,19 +313,19 @@ fn views_give_large_collections_in_parts_that_make_the_same_again() {
         "XPENDING {k}stream g - + 10",
         "XINFO STREAM {k}stream",
     ] {
-        assert!(copy.query(look) == group.query(look), "{look} differs");
+        assert!(copy.query(query) == group.query(query), "{query} differs");
     }
 }
 
 #[test]
-fn a_read_that_is_set_aside_sees_the_moment_when_it_was_asked() {
+fn offloaded_read_sees_a_snapshot() {
     const EACH: usize = 1000;
     let mut group = Group::new();
     let element = |number: usize| format!("element-{number:06}");
     for first in (0..20 * EACH).step_by(EACH) {
-        let some: Vec<String> = (first..first + EACH).map(element).collect();
-        group.run(&format!("RPUSH list {}", some.join(" ")));
-        group.run(&format!("ZADD zset 5 {}", some.join(" 5 ")));
+        let elements: Vec<String> = (first..first + EACH).map(element).collect();
+        group.run(&format!("RPUSH list {}", elements.join(" ")));
+        group.run(&format!("ZADD zset 5 {}", elements.join(" 5 ")));
         for number in first..first + EACH {
             group.run(&format!("XADD stream {}-1 field {}", number + 1, element(number)));
         }
@@ -346,15 +353,15 @@ fn a_read_that_is_set_aside_sees_the_moment_when_it_was_asked() {
     for slow in ["ZRANGEBYSCORE zset 1 5", "XRANGE stream - +", "XREVRANGE stream + 3"] {
         assert!(matches!(ask(&group, slow), Asked::Aside(_)), "{slow}");
     }
-    let asked = [
+    let requests = [
         "LRANGE list 0 -1",
         "SORT list ALPHA DESC",
         "LPOS list element-019999",
         "DUMP list",
         "LRANGE list 0 -1",
     ];
-    let before = asked.map(|request| match ask(&group, request) {
-        Asked::Aside(aside) => aside,
+    let before = requests.map(|request| match ask(&group, request) {
+        Asked::Aside(offloaded) => offloaded,
         Asked::Answer(answer) => panic!("{request}: {answer:?}"),
     });
     group.run("LPOP list 1500");
@@ -364,10 +371,11 @@ fn a_read_that_is_set_aside_sees_the_moment_when_it_was_asked() {
         group.tick(time);
     }
     assert_eq!(pages(&group), 0, "nothing is left of the list");
-    let all: Vec<Reply> = (0..20 * EACH).map(|at| Reply::Bulk(element(at).into())).collect();
-    let [range, sorted, place, dump, again] = before.map(|aside| aside.answer().unwrap());
+    let all: Vec<Reply> = (0..20 * EACH).map(|index| Reply::Bulk(element(index).into())).collect();
+    let [range, sorted, position, dump, again] =
+        before.map(|offloaded| offloaded.answer().unwrap());
     assert!(range == Reply::Array(all.clone()) && again == range);
     assert!(sorted == Reply::Array(all.into_iter().rev().collect()));
-    assert_eq!(place, Reply::Integer(19_999));
+    assert_eq!(position, Reply::Integer(19_999));
     assert!(matches!(dump, Reply::Bulk(bytes) if bytes.len() > 200_000));
 }

@@ -59,11 +59,11 @@ impl Store for Noting {
 }
 
 #[test]
-fn what_writes_and_reads_need_is_named_ahead() {
-    let seen = Arc::new(Mutex::new(Seen::default()));
-    let store = Noting { seen: Arc::clone(&seen), ..Noting::default() };
+fn prefetched_rows_match_reads() {
+    let accesses = Arc::new(Mutex::new(Seen::default()));
+    let store = Noting { seen: Arc::clone(&accesses), ..Noting::default() };
     let mut machine = Machine::open(store).unwrap();
-    let take = || std::mem::take(&mut *seen.lock().unwrap());
+    let take = || std::mem::take(&mut *accesses.lock().unwrap());
     let rounds = [&["SET a 1", "MSET b 1 c 2"][..], &["SET a 2", "APPEND b 3", "INCR c", "DEL d"]];
     for (round, requests) in (0..).zip(rounds) {
         let first = machine.applied().index.0 + 1;
@@ -74,15 +74,15 @@ fn what_writes_and_reads_need_is_named_ahead() {
         let entries: Vec<_> = ids.zip((0..).zip(requests).map(write).map(Some)).collect();
         take();
         machine.prefetch_replaced(&entries);
-        assert!(seen.lock().unwrap().read.is_empty(), "to name is not to read");
+        assert!(accesses.lock().unwrap().read.is_empty(), "prefetching must not read");
         machine.apply(&entries, &mut Vec::new()).unwrap();
-        let Seen { named, read } = take();
-        assert_eq!(named, read, "{requests:?}");
-        assert!(named.len() >= 3);
+        let Seen { named: prefetched, read } = take();
+        assert_eq!(prefetched, read, "{requests:?}");
+        assert!(prefetched.len() >= 3);
     }
     let read = read("MGET a b");
     machine.prefetch(&read);
     machine.query(&read, LogTime(0)).unwrap();
-    let Seen { named, read } = take();
-    assert_eq!((&named, named.len()), (&read, 2));
+    let Seen { named: prefetched, read } = take();
+    assert_eq!((&prefetched, prefetched.len()), (&read, 2));
 }

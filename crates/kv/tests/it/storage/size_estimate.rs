@@ -22,23 +22,23 @@ fn three() -> (Group, Vec<Slot>) {
     (group, slots)
 }
 
-fn weigh(group: &Group, slots: &[Slot], most: u64) -> (SizeEstimate, u32) {
-    let mut weighing = SizeEstimator::default();
-    for pieces in 1.. {
-        match group.machine.weigh(slots, &mut weighing, most, 2500).unwrap() {
-            SizeEstimate::GoesOn => assert!(pieces < 100),
-            weighed => return (weighed, pieces),
+fn weigh(group: &Group, slots: &[Slot], bytes_max: u64) -> (SizeEstimate, u32) {
+    let mut estimator = SizeEstimator::default();
+    for steps in 1.. {
+        match group.machine.weigh(slots, &mut estimator, bytes_max, 2500).unwrap() {
+            SizeEstimate::GoesOn => assert!(steps < 100),
+            result => return (result, steps),
         }
     }
-    unreachable!("it comes to an end")
+    unreachable!("the estimate terminates")
 }
 
 #[test]
-fn the_first_slots_that_are_not_too_much_together_are_found() {
+fn finds_longest_prefix_that_fits() {
     let (group, slots) = three();
-    let (weighed, pieces) = weigh(&group, &slots, 20_000);
-    assert_eq!(weighed, SizeEstimate::Light);
-    assert!(pieces > 1, "all at once");
+    let (result, steps) = weigh(&group, &slots, 20_000);
+    assert_eq!(result, SizeEstimate::Light);
+    assert!(steps > 1, "the estimate is not incremental");
     // The first two slots fit without the two values of the last.
     assert_eq!(weigh(&group, &slots, 11_500).0, SizeEstimate::Heavy { first: 2 });
     // A single slot is never split, whatever its size.
@@ -47,7 +47,7 @@ fn the_first_slots_that_are_not_too_much_together_are_found() {
 }
 
 #[test]
-fn what_was_flushed_weighs_nothing() {
+fn flushed_slots_have_no_size() {
     let (mut group, slots) = three();
     group.run("FLUSHALL");
     assert_eq!(weigh(&group, &slots, 500), (SizeEstimate::Light, 1));

@@ -11,9 +11,9 @@ fn bytes(group: &Group) -> Vec<u8> {
     chunks.concat()
 }
 
-fn import(bytes: &[u8], cut: usize) -> Result<Group, SnapshotError> {
+fn import(bytes: &[u8], chunk_size: usize) -> Result<Group, SnapshotError> {
     let mut import = Import::new(MemStore::new())?;
-    for piece in bytes.chunks(cut.max(1)) {
+    for piece in bytes.chunks(chunk_size.max(1)) {
         import.feed(piece)?;
     }
     let (store, _) = import.finish()?;
@@ -22,7 +22,7 @@ fn import(bytes: &[u8], cut: usize) -> Result<Group, SnapshotError> {
 
 /// LABS KV10: one key, 800 operations of one client.
 #[test]
-fn a_store_of_one_key_has_a_snapshot_of_less_than_500_bytes() {
+fn one_key_snapshot_is_small() {
     let mut group = Group::new();
     for seq in 1..=800 {
         group.write(Write::new(1, seq, &format!("SET key {seq}")).at(seq).proposal());
@@ -31,22 +31,22 @@ fn a_store_of_one_key_has_a_snapshot_of_less_than_500_bytes() {
 }
 
 #[test]
-fn it_does_not_matter_how_the_bytes_are_cut() {
+fn import_accepts_any_chunking() {
     let mut group = Group::new();
     for number in 0..50 {
         group.run(&format!("SET key{number} {} PX 70000", "v".repeat(number)));
     }
     let all = bytes(&group);
-    for cut in [1, 7, 13, 4096, usize::MAX] {
-        let copy = import(&all, cut).unwrap();
+    for chunk_size in [1, 7, 13, 4096, usize::MAX] {
+        let copy = import(&all, chunk_size).unwrap();
         assert_eq!(copy.hash(), group.hash());
-        assert_eq!(bytes(&copy), all, "and its own snapshot is the same again");
+        assert_eq!(bytes(&copy), all, "the copy's snapshot is identical");
         assert_eq!(copy.machine.next_due(), group.machine.next_due());
     }
 }
 
 #[test]
-fn an_empty_state_and_a_huge_value_travel_too() {
+fn empty_state_and_huge_value_round_trip() {
     let group = Group::new();
     assert_eq!(import(&bytes(&group), 100).unwrap().hash(), group.hash());
     let mut group = Group::new();
@@ -61,7 +61,7 @@ fn an_empty_state_and_a_huge_value_travel_too() {
 }
 
 #[test]
-fn litter_and_the_due_index_do_not_travel() {
+fn snapshot_omits_garbage_and_expiry_index() {
     let mut group = Group::new();
     for number in 0..500 {
         group.run(&format!("SET key{number} v PX 70000"));
@@ -76,18 +76,18 @@ fn litter_and_the_due_index_do_not_travel() {
 }
 
 #[test]
-fn every_damaged_byte_and_every_cut_is_noticed() {
+fn detects_corruption_and_truncation() {
     let mut group = Group::new();
     group.run("SET k v PX 500");
     group.write(Write::new(1, 2, "INCR n").proposal());
     let all = bytes(&group);
-    for place in 0..all.len() {
+    for offset in 0..all.len() {
         for flip in [1, 0x80] {
-            let mut damaged = all.clone();
-            damaged[place] ^= flip;
-            assert!(import(&damaged, 64).is_err(), "byte {place}");
+            let mut corrupt = all.clone();
+            corrupt[offset] ^= flip;
+            assert!(import(&corrupt, 64).is_err(), "byte {offset}");
         }
-        assert!(import(&all[..place], 64).is_err(), "cut at {place}");
+        assert!(import(&all[..offset], 64).is_err(), "cut at {offset}");
     }
     let mut longer = all.clone();
     longer.push(0);
@@ -97,11 +97,11 @@ fn every_damaged_byte_and_every_cut_is_noticed() {
 }
 
 #[test]
-fn an_import_needs_an_empty_store_and_counts_only_when_finished() {
+fn import_needs_empty_store_and_finish() {
     let mut group = Group::new();
     group.run("SET k v");
-    let taken = group.machine.store().clone();
-    assert!(matches!(Import::new(taken), Err(SnapshotError::NotEmpty)));
+    let non_empty = group.machine.store().clone();
+    assert!(matches!(Import::new(non_empty), Err(SnapshotError::NotEmpty)));
 
     let mut big = Group::new();
     big.run(&format!("SET k {}", "x".repeat(2 << 20)));
@@ -114,7 +114,7 @@ fn an_import_needs_an_empty_store_and_counts_only_when_finished() {
     let store = shared.0.borrow().clone();
     assert!(store.rows().count() > 0, "some rows were committed on the way");
     assert_eq!(store.applied(), LogId::ZERO);
-    assert!(Machine::open(store).is_err(), "but they are no state");
+    assert!(Machine::open(store).is_err(), "a partial import does not open");
 }
 
 /// A store that can be inspected while an import owns it.

@@ -82,39 +82,39 @@ fn apply(machine: &mut Machine<Worn>, proposals: impl Iterator<Item = Proposal>)
 }
 
 #[test]
-fn what_was_deleted_is_not_stepped_over_and_neighbours_are_read_together() {
+fn scans_skip_tombstones_and_share_reads() {
     let reads = Arc::new(Reads::default());
     let store = Worn { reads: Arc::clone(&reads), ..Worn::default() };
     let mut machine = Machine::open(store).unwrap();
     machine.leave_litter(true);
     let slots: Vec<Slot> = (0..SLOTS).filter_map(Slot::new).collect();
-    for life in 0..3 {
-        let set = |number| Write::new(life * KEYS + number, 1, &format!("SET key:{number} value"));
+    for round in 0..3 {
+        let set = |number| Write::new(round * KEYS + number, 1, &format!("SET key:{number} value"));
         apply(&mut machine, (0..KEYS).map(|number| set(number).proposal()));
         reads.take();
-        let mut weighing = SizeEstimator::default();
-        let weighed = machine.weigh(&slots, &mut weighing, u64::MAX, usize::MAX).unwrap();
-        assert_eq!(weighed, SizeEstimate::Light);
+        let mut estimator = SizeEstimator::default();
+        let estimate = machine.weigh(&slots, &mut estimator, u64::MAX, usize::MAX).unwrap();
+        assert_eq!(estimate, SizeEstimate::Light);
         let (count, deleted) = reads.take();
-        assert_eq!(deleted, 0, "to find what lives, in life {life}");
-        assert!(life > 0 || count < 100, "{count} readings of {KEYS} keys");
+        assert_eq!(deleted, 0, "scan of live rows, round {round}");
+        assert!(round > 0 || count < 100, "{count} range reads of {KEYS} keys");
 
-        apply(&mut machine, [Write::new(1 << 20 | life, 1, "FLUSHALL").proposal()].into_iter());
+        apply(&mut machine, [Write::new(1 << 20 | round, 1, "FLUSHALL").proposal()].into_iter());
         reads.take();
         let mut steps = 1;
         while machine.tidy().unwrap() {
             steps += 1;
         }
         let (count, deleted) = reads.take();
-        assert_eq!(deleted, 0, "to find what is to be deleted, in life {life}");
-        assert!(life > 0 || count < 100, "{count} readings to delete {KEYS} rows");
-        assert!(count <= 9 * steps, "{count} readings in {steps} steps");
+        assert_eq!(deleted, 0, "garbage collection, round {round}");
+        assert!(round > 0 || count < 100, "{count} range reads to delete {KEYS} rows");
+        assert!(count <= 9 * steps, "{count} range reads in {steps} steps");
         assert_eq!(machine.dead_rows().unwrap(), 0);
     }
 }
 
 #[test]
-fn mass_expiry_does_not_rescan_the_keys_that_it_has_deleted() {
+fn mass_expiry_does_not_rescan_tombstones() {
     const EXPIRING: u64 = 5000;
     let reads = Arc::new(Reads::default());
     let store = Worn { reads: Arc::clone(&reads), ..Worn::default() };
@@ -136,7 +136,7 @@ fn mass_expiry_does_not_rescan_the_keys_that_it_has_deleted() {
 
 /// The expiry cursor is lost on restart, so it must not affect which rows are deleted.
 #[test]
-fn expiry_deletes_the_same_rows_with_and_without_restarts() {
+fn expiry_is_independent_of_restarts() {
     let elements = vec!["x".repeat(1000); 40].join(" ");
     let mut group = Group::new();
     for number in 0..200 {

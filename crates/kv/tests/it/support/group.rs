@@ -60,8 +60,8 @@ impl Group {
         }
     }
 
-    pub fn tick(&mut self, stamp: u64) {
-        assert_eq!(self.apply(&[Proposal::tick(LogTime(stamp))]), []);
+    pub fn tick(&mut self, timestamp: u64) {
+        assert_eq!(self.apply(&[Proposal::tick(LogTime(timestamp))]), []);
     }
 
     pub fn now(&self) -> u64 {
@@ -88,7 +88,7 @@ impl Group {
     fn answer(&self, read: &Read, clock: u64) -> QueryAnswer {
         match self.machine.ask(read, LogTime(clock)).unwrap() {
             Asked::Answer(answer) => answer,
-            Asked::Aside(aside) => QueryAnswer::Reply(aside.answer().unwrap()),
+            Asked::Aside(offloaded) => QueryAnswer::Reply(offloaded.answer().unwrap()),
         }
     }
 
@@ -141,14 +141,14 @@ impl Write {
     }
 
     /// Sets the send time, which determines the timestamp and the deadline.
-    pub fn at(mut self, stamp: u64) -> Self {
-        self.stamp = stamp;
-        self.deadline(stamp + WINDOW)
+    pub fn at(mut self, timestamp: u64) -> Self {
+        self.stamp = timestamp;
+        self.deadline(timestamp + WINDOW)
     }
 
     /// Sets only the timestamp, as for a retry.
-    pub fn stamped(mut self, stamp: u64) -> Self {
-        self.stamp = stamp;
+    pub fn stamped(mut self, timestamp: u64) -> Self {
+        self.stamp = timestamp;
         self
     }
 

@@ -66,8 +66,8 @@ impl Access for Model {
             .collect()
     }
 
-    fn is_damaged(&self, found: BadBytes) {
-        panic!("{found}");
+    fn is_damaged(&self, error: BadBytes) {
+        panic!("{error}");
     }
 
     fn len(&self) -> u64 {

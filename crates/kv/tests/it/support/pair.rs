@@ -51,11 +51,11 @@ impl Pair {
     /// Sends a request to both sides and compares the replies.
     pub fn compare(&mut self, request: &[Bytes]) -> Result<(), Difference> {
         // Redis expires keys lazily, and counts them until they are accessed.
-        let come_across = [&[text("EXISTS")], &KEYS.map(text)[..]].concat();
+        let expire_keys = [&[text("EXISTS")], &KEYS.map(text)[..]].concat();
         // Redis' `SORT` mistakes an earlier number overflow for its own. This command clears that
         // state.
-        let forget = ["ZADD", "no such key", "XX", "1", "member"].map(text);
-        self.redis.send(&[&come_across, &forget, &[text("TIME")], request]);
+        let reset_errno = ["ZADD", "no such key", "XX", "1", "member"].map(text);
+        self.redis.send(&[&expire_keys, &reset_errno, &[text("TIME")], request]);
         self.redis.receive();
         self.redis.receive();
         let time = self.redis.receive();
@@ -78,7 +78,7 @@ impl Pair {
     pub fn transaction(&mut self, requests: &[Request]) -> Result<(), Difference> {
         // Redis' `DBSIZE` counts keys that expired within the transaction. For `LCS` and `SORT`,
         // see above.
-        let fit = |request: &&Request| {
+        let is_comparable = |request: &&Request| {
             table::resolve(request).is_ok_and(|entry| match entry.name {
                 "dbsize" | "lcs" | "sort" | "sort_ro" => false,
                 // The clock may advance before Redis generates the id.
@@ -86,7 +86,7 @@ impl Pair {
                 _ => true,
             })
         };
-        let valid: Vec<&Request> = requests.iter().filter(fit).collect();
+        let valid: Vec<&Request> = requests.iter().filter(is_comparable).collect();
         let time = self.redis.call(&["TIME"]);
         self.redis.call(&["MULTI"]);
         for request in &valid {
@@ -203,7 +203,7 @@ fn is_alike(request: &[Bytes], ours: &Frame, theirs: &Frame) -> bool {
     let name = request
         .first()
         .map_or(String::new(), |name| String::from_utf8_lossy(name).to_ascii_uppercase());
-    let both_fine = !ours.is_error() && !theirs.is_error();
+    let both_ok = !ours.is_error() && !theirs.is_error();
     let is_one_of = |names: fn(&Family) -> &'static [&'static str]| {
         FAMILIES.iter().any(|family| names(family).contains(&name.as_str()))
     };
@@ -211,7 +211,7 @@ fn is_alike(request: &[Bytes], ours: &Frame, theirs: &Frame) -> bool {
         return ours.clone().sorted() == theirs.clone().sorted();
     }
     if is_one_of(|family| family.random) {
-        return both_fine && ours.elements().len() == theirs.elements().len();
+        return both_ok && ours.elements().len() == theirs.elements().len();
     }
     match (name.as_str(), ours.integer(), theirs.integer()) {
         ("TTL" | "EXPIRETIME", Some(ours), Some(theirs)) => {
@@ -222,14 +222,14 @@ fn is_alike(request: &[Bytes], ours: &Frame, theirs: &Frame) -> bool {
         }
         // An unsorted set has no defined order.
         ("SORT", ..) if request.contains(&text("nosort")) => {
-            both_fine && ours.elements().len() == theirs.elements().len()
+            both_ok && ours.elements().len() == theirs.elements().len()
         }
         ("XPENDING" | "XINFO", ..) => alike_but_for_times(ours, theirs),
         ("KEYS", ..) => ours.clone().sorted() == theirs.clone().sorted(),
-        ("SCAN" | "RANDOMKEY", ..) => both_fine,
+        ("SCAN" | "RANDOMKEY", ..) => both_ok,
         ("OBJECT" | "MEMORY", ..) => {
             let null = |frame: &Frame| matches!(frame, Frame::Line(b'$' | b'_', _));
-            both_fine && !null(ours) && !null(theirs)
+            both_ok && !null(ours) && !null(theirs)
         }
         _ => false,
     }
@@ -241,16 +241,16 @@ fn alike_but_for_times(ours: &Frame, theirs: &Frame) -> bool {
     let (Frame::Many(own_kind, own), Frame::Many(kind, parts)) = (ours, theirs) else {
         return ours == theirs;
     };
-    let alike = |at: usize| {
-        let name = at.checked_sub(1).map(|before| &parts[before]);
+    let alike = |index: usize| {
+        let name = index.checked_sub(1).map(|before| &parts[before]);
         let is_named = |name_of: &str| matches!(name, Some(Frame::Bulk(_, name)) if name == name_of.as_bytes());
-        let is_time = parts.get(at + 1).is_some_and(|next| next.integer().is_some())
+        let is_time = parts.get(index + 1).is_some_and(|next| next.integer().is_some())
             || is_named("idle")
             || is_named("seen-time");
-        match (own[at].integer(), parts[at].integer()) {
+        match (own[index].integer(), parts[index].integer()) {
             (Some(_), Some(_)) if is_named("radix-tree-nodes") => true,
             (Some(own), Some(other)) if is_time => (own - other).abs() < CLOCK_MARGIN_MILLIS,
-            _ => alike_but_for_times(&own[at], &parts[at]),
+            _ => alike_but_for_times(&own[index], &parts[index]),
         }
     };
     own_kind == kind && own.len() == parts.len() && (0..parts.len()).all(alike)

@@ -91,11 +91,11 @@ impl Op {
 impl Step {
     pub fn proposal(&self) -> Proposal {
         match self {
-            Self::Tick(stamp) => Proposal::tick(LogTime(*stamp)),
-            Self::Write { connection, seq, low, deadline, after, stamp, op } => {
+            Self::Tick(timestamp) => Proposal::tick(LogTime(*timestamp)),
+            Self::Write { connection, seq, low, deadline, after, stamp: timestamp, op } => {
                 let mut write = op.write(*connection, *seq).low(*low).deadline(*deadline);
                 write.request.after = Some((*after).into()).filter(|_| *after > 0);
-                write.stamped(*stamp).proposal()
+                write.stamped(*timestamp).proposal()
             }
         }
     }
@@ -114,17 +114,17 @@ pub fn log(seed: u64, length: usize) -> Vec<Step> {
         if random.below(200) == 0 {
             now += RETRY_WINDOW_MAX_MS;
         }
-        let stamp = if random.below(10) == 0 { now - 20 } else { now };
+        let timestamp = if random.below(10) == 0 { now - 20 } else { now };
         let connection = random.below(4);
-        let own = &mut sent[connection as usize];
+        let history = &mut sent[connection as usize];
         let low = &mut lows[connection as usize];
-        let next = own.len() as u64 + 1;
+        let next = history.len() as u64 + 1;
         let step = match random.below(10) {
-            0 => Step::Tick(stamp),
-            1..4 if !own.is_empty() => {
-                let mut retry = own[random.below(own.len() as u64) as usize].clone();
+            0 => Step::Tick(timestamp),
+            1..4 if !history.is_empty() => {
+                let mut retry = history[random.below(history.len() as u64) as usize].clone();
                 if let Step::Write { stamp: old, seq, low: old_low, .. } = &mut retry {
-                    *old = stamp;
+                    *old = timestamp;
                     // A delayed copy still carries its original low-water mark.
                     if random.below(2) == 0 {
                         *old_low = (*low).min(*seq);
@@ -141,8 +141,16 @@ pub fn log(seed: u64, length: usize) -> Vec<Step> {
                 let after = if random.below(3) == 0 { next - 1 } else { 0 };
                 let op = Op::random(&mut random);
                 let seq = next;
-                let step = Step::Write { connection, seq, low: *low, deadline, after, stamp, op };
-                own.push(step.clone());
+                let step = Step::Write {
+                    connection,
+                    seq,
+                    low: *low,
+                    deadline,
+                    after,
+                    stamp: timestamp,
+                    op,
+                };
+                history.push(step.clone());
                 step
             }
         };
@@ -165,8 +173,8 @@ pub struct Model {
 
 impl Model {
     pub fn apply(&mut self, step: &Step) -> Option<Verdict> {
-        let (Step::Tick(stamp) | Step::Write { stamp, .. }) = step;
-        self.now = self.now.max(*stamp);
+        let (Step::Tick(timestamp) | Step::Write { stamp: timestamp, .. }) = step;
+        self.now = self.now.max(*timestamp);
         let now = self.now;
         self.keys.retain(|_, (_, expires)| expires.is_none_or(|at| at > now));
         let Step::Write { connection, seq, low, deadline, after, op, .. } = step else {
@@ -233,8 +241,8 @@ impl Model {
                 self.keys.remove(key).map_or(Reply::Nil, |(value, _)| bulk(value))
             }
             Op::Del { keys } => {
-                let gone = keys.iter().filter(|key| self.keys.remove(key).is_some()).count();
-                Reply::Integer(gone as i64)
+                let deleted = keys.iter().filter(|key| self.keys.remove(key).is_some()).count();
+                Reply::Integer(deleted as i64)
             }
             Op::PExpire { key, ttl } => {
                 let Some((_, expires)) = self.keys.get_mut(key) else { return Reply::Integer(0) };

@@ -194,8 +194,11 @@ impl Frame {
                 Self::Many(b'*', pairs.iter().map(|(name, value)| pair((name, value))).collect())
             }
             Reply::Pairs(pairs) if resp3 => {
-                let pair = |(one, two)| Self::Many(b'*', vec![of(one), of(two)]);
-                Self::Many(b'*', pairs.iter().map(|(one, two)| pair((one, two))).collect())
+                let pair = |(first, second)| Self::Many(b'*', vec![of(first), of(second)]);
+                Self::Many(
+                    b'*',
+                    pairs.iter().map(|(first, second)| pair((first, second))).collect(),
+                )
             }
             Reply::Map(pairs) | Reply::Pairs(pairs) => {
                 let kind = if resp3 { b'%' } else { b'*' };

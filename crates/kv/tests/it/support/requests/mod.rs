@@ -233,9 +233,9 @@ fn fill(word: &str, random: &mut Random, request: &mut Vec<Bytes>) {
         "s" => request.push(text(random.pick(&SPANS))),
         "m" => request.push(text(random.pick(&MOMENTS))),
         "M" => {
-            let moment = random.pick(&MOMENTS);
-            let far = moment.len() == 10;
-            request.push(text(&format!("{moment}{}", if far { "000" } else { "" })));
+            let timestamp = random.pick(&MOMENTS);
+            let far = timestamp.len() == 10;
+            request.push(text(&format!("{timestamp}{}", if far { "000" } else { "" })));
         }
         "t" => request.push(text(random.pick(&TYPES))),
         "o" => request.push(text(random.pick(&OFFSETS))),
