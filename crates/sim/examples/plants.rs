@@ -28,52 +28,61 @@ fn main() {
     let bound = numbers.next().unwrap_or(2000);
     let names: Vec<String> = args().skip(1).filter(|word| word.parse::<u64>().is_err()).collect();
     let (mut missed, mut unsound) = (0, Vec::new());
-    for &plant in InjectedBug::ALL {
-        let area = match plant {
-            plant if plant.is_of_handoff() => "handoff",
-            plant if plant.is_of_types() => "types",
-            plant if plant.is_of_pages() => "pages",
-            plant if plant.is_of_joint_writes() => "joint",
+    for &bug in InjectedBug::ALL {
+        let area = match bug {
+            bug if bug.is_of_handoff() => "handoff",
+            bug if bug.is_of_types() => "types",
+            bug if bug.is_of_pages() => "pages",
+            bug if bug.is_of_joint_writes() => "joint",
             _ => "store",
         };
-        if !names.is_empty() && !names.iter().any(|name| [plant.name(), area].contains(&&**name)) {
+        if !names.is_empty() && !names.iter().any(|name| [bug.name(), area].contains(&&**name)) {
             continue;
         }
-        let begun = Instant::now();
+        let start = Instant::now();
         let found: Vec<_> =
-            (1..=searches).map(|at| find(plant, at * APART, bound, &mut unsound)).collect();
-        let counts: Vec<_> = found.iter().map(|it| it.as_ref().map(|it| it.seeds)).collect();
-        let middle = median(counts.clone());
-        missed += u32::from(middle.is_none());
+            (1..=searches).map(|round| find(bug, round * APART, bound, &mut unsound)).collect();
+        let counts: Vec<_> = found
+            .iter()
+            .map(|detection| detection.as_ref().map(|detection| detection.seeds))
+            .collect();
+        let median_seeds = median(counts.clone());
+        missed += u32::from(median_seeds.is_none());
         let text = |count: &Option<u64>| count.map_or("-".to_owned(), |count| count.to_string());
         let counts: Vec<_> = counts.iter().map(text).collect();
-        let mut seen: Vec<_> = found.iter().flatten().map(|it| it.violation.property).collect();
-        seen.sort_unstable();
-        seen.dedup();
-        println!("{plant:26} | {:>5} | {} | {}", text(&middle), counts.join(", "), seen.join("; "),);
-        eprintln!("{plant}: {:.1?}", begun.elapsed());
-        if let Some(it) = found.iter().flatten().next() {
-            eprintln!("  seed {}: {}", it.seed, it.violation);
+        let mut properties: Vec<_> =
+            found.iter().flatten().map(|detection| detection.violation.property).collect();
+        properties.sort_unstable();
+        properties.dedup();
+        println!(
+            "{bug:26} | {:>5} | {} | {}",
+            text(&median_seeds),
+            counts.join(", "),
+            properties.join("; "),
+        );
+        eprintln!("{bug}: {:.1?}", start.elapsed());
+        if let Some(detection) = found.iter().flatten().next() {
+            eprintln!("  seed {}: {}", detection.seed, detection.violation);
         }
     }
     if missed > 0 || !unsound.is_empty() {
-        println!("{missed} planted bugs were not found by most of their searches");
-        println!("seeds that fail also without a planted bug: {unsound:?}");
+        println!("{missed} injected bugs were not found by most of their searches");
+        println!("seeds that also fail without an injected bug: {unsound:?}");
         std::process::exit(1);
     }
 }
 
 /// Searches for a seed that fails only with the bug. Seeds that also fail without it are added to
 /// `unsound`.
-fn find(plant: InjectedBug, first: u64, bound: u64, unsound: &mut Vec<u64>) -> Option<Found> {
+fn find(bug: InjectedBug, first: u64, bound: u64, unsound: &mut Vec<u64>) -> Option<Found> {
     let mut from = first;
     loop {
-        let found = search(plant, from, first + bound - from, run_of(plant))?;
+        let found = search(bug, from, first + bound - from, run_of(bug))?;
         from = found.seed;
         if found.passes_without {
             return Some(Found { seeds: from - first, ..found });
         }
-        eprintln!("seed {from} fails also without {plant}: {}", found.violation);
+        eprintln!("seed {from} also fails without {bug}: {}", found.violation);
         unsound.push(from);
     }
 }

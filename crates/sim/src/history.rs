@@ -127,7 +127,7 @@ fn is_from_state(line: &[u8]) -> bool {
         b"NOGROUP",
         b"BUSYGROUP",
     ];
-    LINES.iter().any(|known| line.starts_with(known))
+    LINES.iter().any(|prefix| line.starts_with(prefix))
 }
 
 impl History {
@@ -154,10 +154,10 @@ impl History {
     /// Fails at the first line that is not a valid operation.
     pub fn from_json_lines(text: &str) -> Result<Self, LineError> {
         let mut history = Self::default();
-        for (at, line) in text.lines().enumerate() {
+        for (index, line) in text.lines().enumerate() {
             if !line.trim().is_empty() {
                 let operation =
-                    json::read(line).map_err(|what| LineError { line: at + 1, what })?;
+                    json::read(line).map_err(|what| LineError { line: index + 1, what })?;
                 history.push(operation);
             }
         }

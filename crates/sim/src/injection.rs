@@ -16,7 +16,7 @@ pub use kontiki_types::injection::InjectedBug;
 
 use crate::invariants::{Checked, Violation};
 use crate::mapreduce_cluster;
-use crate::scenarios::{Upgrade, Waiting};
+use crate::scenarios::{BlockedClients, Upgrade};
 use crate::swarm::{self, SwarmConfig};
 
 /// The result of a successful search for an injected bug.
@@ -34,31 +34,31 @@ pub struct Found {
 
 /// Returns the scenario that should detect a bug. The default is the swarm. Migration bugs need the
 /// sharded swarm, MapReduce bugs need `mr-moments`, and the state engine bug needs real files.
-pub fn run_of(plant: InjectedBug) -> fn(u64) -> Checked {
-    match plant {
+pub fn run_of(bug: InjectedBug) -> fn(u64) -> Checked {
+    match bug {
         InjectedBug::ToldBeforeDurable
         | InjectedBug::GrantForgotten
         | InjectedBug::WorkerLeaseIgnored => mapreduce_cluster::moments,
         InjectedBug::AnyErrorIsDamage => files::one_is_refused,
         InjectedBug::LevelIgnored => |seed| Upgrade { shards: 0 }.run(seed),
-        plant if plant.is_of_handoff() => swarm::shards,
+        bug if bug.is_of_handoff() => swarm::shards,
         InjectedBug::LastServedFirst
         | InjectedBug::WaitersLeftBehind
         | InjectedBug::WaitersOfOldLeader
         | InjectedBug::ChangeMissed
-        | InjectedBug::CalledForEver => |seed| Waiting.run(seed),
+        | InjectedBug::CalledForEver => |seed| BlockedClients.run(seed),
         // These bugs need pages to change during a slot migration.
         InjectedBug::PageUncounted | InjectedBug::PageUntracked => |seed| {
             let config =
                 SwarmConfig { has_types: true, is_sharded: true, ..SwarmConfig::default() };
             swarm::run(seed, &config).violation.map_or(Ok(()), Err)
         },
-        plant if plant.is_of_joint_writes() => |seed| {
+        bug if bug.is_of_joint_writes() => |seed| {
             let config =
                 SwarmConfig { has_ledgers: true, is_sharded: true, ..SwarmConfig::default() };
             swarm::run(seed, &config).violation.map_or(Ok(()), Err)
         },
-        plant if plant.is_of_types() || plant.is_of_pages() => |seed| {
+        bug if bug.is_of_types() || bug.is_of_pages() => |seed| {
             let config = SwarmConfig { has_types: true, ..SwarmConfig::default() };
             swarm::run(seed, &config).violation.map_or(Ok(()), Err)
         },
@@ -72,27 +72,27 @@ static SEARCHING: Mutex<()> = Mutex::new(());
 /// Runs up to `bound` seeds after `from` on all cores, and returns the lowest one that violates a
 /// property. That seed is then rerun without the bug.
 pub fn search(
-    plant: InjectedBug,
+    bug: InjectedBug,
     from: u64,
     bound: u64,
     run: impl Fn(u64) -> Checked + Sync,
 ) -> Option<Found> {
-    let alone = SEARCHING.lock().unwrap_or_else(PoisonError::into_inner);
-    let injected = InjectionGuard::new(plant, &alone);
+    let lock = SEARCHING.lock().unwrap_or_else(PoisonError::into_inner);
+    let injected = InjectionGuard::new(bug, &lock);
     let next = AtomicU64::new(1);
     let first: Mutex<Option<(u64, Violation)>> = Mutex::new(None);
-    let first_at = AtomicU64::new(u64::MAX);
+    let first_offset = AtomicU64::new(u64::MAX);
     let work = || {
         loop {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            if at > bound || at > first_at.load(Ordering::Relaxed) {
+            let offset = next.fetch_add(1, Ordering::Relaxed);
+            if offset > bound || offset > first_offset.load(Ordering::Relaxed) {
                 return;
             }
-            let Err(violation) = run_seed(&run, from + at) else { continue };
+            let Err(violation) = run_seed(&run, from + offset) else { continue };
             let mut first = first.lock().unwrap_or_else(PoisonError::into_inner);
-            if first.as_ref().is_none_or(|(earlier, _)| at < *earlier) {
-                first_at.store(at, Ordering::Relaxed);
-                *first = Some((at, violation));
+            if first.as_ref().is_none_or(|(earlier, _)| offset < *earlier) {
+                first_offset.store(offset, Ordering::Relaxed);
+                *first = Some((offset, violation));
             }
         }
     };
@@ -110,9 +110,9 @@ struct InjectionGuard<'a>(
 );
 
 impl<'a> InjectionGuard<'a> {
-    fn new(plant: InjectedBug, alone: &'a MutexGuard<'a, ()>) -> Self {
-        kontiki_types::injection::plant(Some(plant));
-        Self(alone)
+    fn new(bug: InjectedBug, lock: &'a MutexGuard<'a, ()>) -> Self {
+        kontiki_types::injection::plant(Some(bug));
+        Self(lock)
     }
 }
 

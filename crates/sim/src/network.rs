@@ -140,20 +140,18 @@ impl Network {
     }
 
     /// Cuts the link between two nodes in both directions.
-    pub fn cut(&mut self, one: NodeId, two: NodeId) {
-        self.cut_one_way(one, two);
-        self.cut_one_way(two, one);
+    pub fn cut(&mut self, a: NodeId, b: NodeId) {
+        self.cut_one_way(a, b);
+        self.cut_one_way(b, a);
     }
 
     /// Partitions the network into `sides`, replacing all earlier cuts.
     pub fn partition(&mut self, sides: &[Vec<NodeId>]) {
         self.cut.clear();
-        for (at, side) in sides.iter().enumerate() {
-            for other in sides.iter().skip(at + 1) {
-                for (&one, &two) in
-                    side.iter().flat_map(|one| other.iter().map(move |two| (one, two)))
-                {
-                    self.cut(one, two);
+        for (index, side) in sides.iter().enumerate() {
+            for other in sides.iter().skip(index + 1) {
+                for (&a, &b) in side.iter().flat_map(|a| other.iter().map(move |b| (a, b))) {
+                    self.cut(a, b);
                 }
             }
         }
@@ -165,10 +163,10 @@ impl Network {
         self.slow.clear();
     }
 
-    /// Adds a delay of between `late / 4` and `late` to messages from `from` to `to`. The reverse
-    /// direction is unaffected.
-    pub fn slow_one_way(&mut self, from: NodeId, to: NodeId, late: Duration) {
-        self.slow.push(((from, to), late));
+    /// Adds a delay of between `extra_delay / 4` and `extra_delay` to messages from `from` to `to`.
+    /// The reverse direction is unaffected.
+    pub fn slow_one_way(&mut self, from: NodeId, to: NodeId, extra_delay: Duration) {
+        self.slow.push(((from, to), extra_delay));
     }
 
     /// Returns whether the link from `from` to `to` is up.
@@ -195,10 +193,12 @@ impl Network {
             return Arrivals([None, None]);
         }
         let slow = self.slow.iter().find(|(pair, _)| *pair == (from, to));
-        let late = slow.map_or(Duration::ZERO, |&(_, late)| self.random.time(late / 4, late));
-        let now = now + late;
-        let doubled = self.random.chance(self.quality.doubled);
-        let second = doubled.then(|| Instant(now.0 + self.delay(kind)));
+        let extra_delay = slow.map_or(Duration::ZERO, |&(_, extra_delay)| {
+            self.random.time(extra_delay / 4, extra_delay)
+        });
+        let now = now + extra_delay;
+        let is_duplicated = self.random.chance(self.quality.doubled);
+        let second = is_duplicated.then(|| Instant(now.0 + self.delay(kind)));
         Arrivals([second, Some(Instant(now.0 + self.delay(kind)))])
     }
 

@@ -17,9 +17,9 @@ const ADDED_BITS: u32 = 40;
 const NEXT_MAX: usize = 64;
 
 impl Key {
-    fn new(at: Instant, added: u64, place: usize) -> Self {
-        assert!(place < 1 << PLACE_BITS && added < 1 << ADDED_BITS, "more events than are counted");
-        let low = added << PLACE_BITS | place as u64;
+    fn new(at: Instant, added: u64, slot: usize) -> Self {
+        assert!(slot < 1 << PLACE_BITS && added < 1 << ADDED_BITS, "event counter overflow");
+        let low = added << PLACE_BITS | slot as u64;
         Self(u128::from(at.0) << 64 | u128::from(low))
     }
 
@@ -67,22 +67,22 @@ impl<E> Schedule<E> {
     /// Schedules `event` at time `at`.
     #[inline(always)]
     pub fn add(&mut self, at: Instant, event: E) {
-        let place = match self.free.pop() {
-            Some(place) => {
-                self.events[place] = Some(event);
-                place
+        let slot = match self.free.pop() {
+            Some(slot) => {
+                self.events[slot] = Some(event);
+                slot
             }
             None => {
                 self.events.push(Some(event));
                 self.events.len() - 1
             }
         };
-        self.enqueue(at, place);
+        self.enqueue(at, slot);
     }
 
-    fn enqueue(&mut self, at: Instant, place: usize) {
+    fn enqueue(&mut self, at: Instant, slot: usize) {
         self.added += 1;
-        let key = Key::new(at, self.added, place);
+        let key = Key::new(at, self.added, slot);
         if self.later.peek().is_some_and(|&Reverse(later)| later < key) {
             return self.later.push(Reverse(key));
         }
@@ -129,23 +129,23 @@ mod tests {
     use crate::random::Random;
 
     #[test]
-    fn events_come_by_time_and_then_by_order() {
+    fn events_are_ordered_by_time_then_insertion() {
         let mut schedule = Schedule::default();
         for (at, event) in [(5, 'c'), (1, 'a'), (5, 'd'), (2, 'b')] {
             schedule.add(Instant(at), event);
         }
-        let mut seen = String::new();
+        let mut popped = String::new();
         while let Some((_, event)) = schedule.pop(Instant(5)) {
-            seen.push(event);
+            popped.push(event);
         }
-        assert_eq!(seen, "abcd");
+        assert_eq!(popped, "abcd");
         schedule.add(Instant(9), 'e');
         assert!(schedule.pop(Instant(8)).is_none());
     }
 
     /// Interleaves adds and pops of near and far events, well beyond the sorted list's capacity.
     #[test]
-    fn many_events_come_in_order() {
+    fn order_holds_beyond_sorted_list() {
         let (mut random, mut schedule) = (Random::new(7), Schedule::default());
         let (mut waiting, mut now) = (BTreeSet::new(), Instant(0));
         for round in 0..40_000u64 {

@@ -84,9 +84,14 @@ impl Page<'_> {
             self.violation.order.len()
         )?;
         for (at, key) in self.violation.keys.iter().enumerate() {
-            let held = self.violation.states.last().and_then(|state| state[at].as_deref());
+            let value_bytes = self.violation.states.last().and_then(|state| state[at].as_deref());
             let key = shown(key, 60);
-            writeln!(out, "<li><code>{} = {}</code></li>", Escaped(&key), Escaped(&value(held)))?;
+            writeln!(
+                out,
+                "<li><code>{} = {}</code></li>",
+                Escaped(&key),
+                Escaped(&value(value_bytes))
+            )?;
         }
         writeln!(out, "</ul>")?;
         for line in self.when_it_was_there() {
@@ -148,7 +153,7 @@ impl Page<'_> {
         drawn.extend(&self.violation.stuck);
         for &index in &self.violation.stuck {
             if let Some((_, Some(read))) = text::read_of_one_key(self.operation(index)) {
-                let wrote = |of: &&usize| text::gives(self.operation(**of), read);
+                let wrote = |candidate: &&usize| text::gives(self.operation(**candidate), read);
                 drawn.extend(self.violation.operations.iter().find(wrote));
             }
         }
@@ -248,8 +253,8 @@ impl Page<'_> {
                 Escaped(&words(operation)),
                 Escaped(&text::answer(operation)),
             )?;
-            for held in state {
-                write!(out, "<td><code>{}</code>", Escaped(&value(held.as_deref())))?;
+            for value_bytes in state {
+                write!(out, "<td><code>{}</code>", Escaped(&value(value_bytes.as_deref())))?;
             }
             let returned = operation.returned().filter(|&at| at < self.violation.until);
             let returned = returned.map_or("later".to_owned(), |at| self.time(at).to_string());
@@ -273,8 +278,8 @@ impl Page<'_> {
     }
 }
 
-fn value(held: Option<&[u8]>) -> String {
-    held.map_or("nil".to_owned(), |value| format!("\"{}\"", shown(value, 60)))
+fn value(value_bytes: Option<&[u8]>) -> String {
+    value_bytes.map_or("nil".to_owned(), |value| format!("\"{}\"", shown(value, 60)))
 }
 
 /// The approximate number of operations to draw. More would not help a reader.

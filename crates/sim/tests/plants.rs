@@ -138,65 +138,66 @@ const JOINT: [(InjectedBug, u64); 12] = [
 ];
 
 #[test]
-fn planted_bugs_of_transactions_over_groups_are_found() {
+fn detects_txn_bugs() {
     are_found(&JOINT);
 }
 
 #[test]
-fn planted_bugs_of_pages_are_found() {
+fn detects_page_bugs() {
     are_found(&PAGES);
 }
 
 #[test]
-fn planted_bugs_of_types_are_found() {
+fn detects_data_type_bugs() {
     are_found(&TYPES);
 }
 
 #[test]
-fn planted_bugs_of_the_handoff_are_found() {
+fn detects_migration_bugs() {
     are_found(&HANDOFF);
 }
 
 #[test]
-fn planted_bugs_are_found_and_each_seed_passes_without() {
+fn detects_quick_bugs() {
     are_found(&QUICK);
 }
 
 #[test]
-fn planted_bugs_that_need_many_seeds_are_found() {
+fn detects_slow_bugs() {
     are_found_from(&SLOW);
 }
 
 #[test]
-fn every_planted_bug_is_looked_for() {
+fn every_bug_is_listed() {
     let tables = [&QUICK[..], &TYPES, &HANDOFF, &PAGES, &JOINT].concat();
-    let is_looked_for = |plant: &&InjectedBug| {
-        tables.iter().any(|(one, _)| one == *plant) || SLOW.iter().any(|(one, ..)| one == *plant)
+    let is_listed = |bug: &&InjectedBug| {
+        tables.iter().any(|(listed, _)| listed == *bug)
+            || SLOW.iter().any(|(listed, ..)| listed == *bug)
     };
-    let forgotten: Vec<_> = InjectedBug::ALL.iter().filter(|plant| !is_looked_for(plant)).collect();
-    assert!(forgotten.is_empty(), "{forgotten:?}");
+    let missing: Vec<_> = InjectedBug::ALL.iter().filter(|bug| !is_listed(bug)).collect();
+    assert!(missing.is_empty(), "{missing:?}");
 }
 
 /// Serializes the tests, because an injected bug affects the whole process.
 static TURN: Mutex<()> = Mutex::new(());
 
-fn are_found(plants: &[(InjectedBug, u64)]) {
-    are_found_from(&plants.iter().map(|&(plant, bound)| (plant, 0, bound)).collect::<Vec<_>>());
+fn are_found(bugs: &[(InjectedBug, u64)]) {
+    are_found_from(&bugs.iter().map(|&(bug, bound)| (bug, 0, bound)).collect::<Vec<_>>());
 }
 
 /// Checks that each bug is detected within its seed limit, counted from its starting seed.
-fn are_found_from(plants: &[(InjectedBug, u64, u64)]) {
+fn are_found_from(bugs: &[(InjectedBug, u64, u64)]) {
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut wrong = Vec::new();
-    for &(plant, from, bound) in plants {
-        let Some(found) = search(plant, from, bound, run_of(plant)) else {
-            wrong.push(format!("{plant} is not found in {bound} seeds"));
+    let mut failures = Vec::new();
+    for &(bug, from, bound) in bugs {
+        let Some(found) = search(bug, from, bound, run_of(bug)) else {
+            failures.push(format!("{bug} is not found in {bound} seeds"));
             continue;
         };
-        println!("{plant}: seed {}: {}", found.seed, found.violation);
+        println!("{bug}: seed {}: {}", found.seed, found.violation);
         if !found.passes_without {
-            wrong.push(format!("seed {} fails also without {plant}", found.seed));
+            failures.push(format!("seed {} also fails without {bug}", found.seed));
         }
     }
-    assert!(wrong.is_empty(), "{wrong:#?}");
+    assert!(failures.is_empty(), "{failures:#?}");
 }

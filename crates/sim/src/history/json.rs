@@ -57,8 +57,8 @@ fn output(reply: &Reply, line: &mut String) {
         Reply::Integer(number) => {
             let _ = write!(line, "{number}");
         }
-        Reply::Boolean(truth) => {
-            let _ = write!(line, "{truth}");
+        Reply::Boolean(flag) => {
+            let _ = write!(line, "{flag}");
         }
         Reply::Simple(bytes) | Reply::Bulk(bytes) | Reply::BigNumber(bytes) => text(bytes, line),
         Reply::Verbatim { text: bytes, .. } => text(bytes, line),
@@ -85,8 +85,8 @@ fn tagged(tag: &str, bytes: &[u8], line: &mut String) {
 
 fn list<T>(items: impl Iterator<Item = T>, line: &mut String, write: impl Fn(T, &mut String)) {
     line.push('[');
-    for (at, item) in items.enumerate() {
-        if at > 0 {
+    for (index, item) in items.enumerate() {
+        if index > 0 {
             line.push(',');
         }
         write(item, line);
@@ -168,7 +168,7 @@ fn request(fields: &mut Fields) -> Result<Request, String> {
 fn reply(value: Value) -> Result<Reply, String> {
     Ok(match value {
         Value::Null => Reply::Null,
-        Value::Truth(truth) => Reply::Boolean(truth),
+        Value::Truth(flag) => Reply::Boolean(flag),
         Value::Number(number) => {
             Reply::Integer(i64::try_from(number).map_err(|_| "output is out of range".to_owned())?)
         }
@@ -197,7 +197,7 @@ impl Value {
         use serde_json::Value as Json;
         Ok(match json {
             Json::Null => Self::Null,
-            Json::Bool(truth) => Self::Truth(truth),
+            Json::Bool(flag) => Self::Truth(flag),
             Json::Number(number) => {
                 Self::Number(number.as_i128().ok_or(format!("{number} is not a whole number"))?)
             }
@@ -215,10 +215,10 @@ impl Value {
         })
     }
 
-    fn bytes(self, what: &str) -> Result<Bytes, String> {
+    fn bytes(self, field_name: &str) -> Result<Bytes, String> {
         match self {
             Self::Text(bytes) => Ok(bytes.into()),
-            _ => Err(format!("{what} is not a string")),
+            _ => Err(format!("{field_name} is not a string")),
         }
     }
 }
@@ -227,8 +227,8 @@ struct Fields(Vec<(String, Value)>);
 
 impl Fields {
     fn take(&mut self, name: &str) -> Result<Value, String> {
-        let at = self.0.iter().position(|(field, _)| field == name);
-        at.map(|at| self.0.swap_remove(at).1).ok_or_else(|| format!("there is no {name}"))
+        let index = self.0.iter().position(|(field, _)| field == name);
+        index.map(|index| self.0.swap_remove(index).1).ok_or_else(|| format!("there is no {name}"))
     }
 
     fn number(&mut self, name: &str) -> Result<u64, String> {

@@ -16,28 +16,28 @@ use crate::invariants::{Checked, Violation};
 const GROUP: GroupId = GroupId(1);
 /// The number of persisted commits, each of which creates an SSTable.
 const STEPS: u64 = 4;
-const PROPERTY: &str = "A state that cannot be read is kept";
+const PROPERTY: &str = "Unreadable state is preserved";
 
 /// Makes one state file inaccessible, restores it, and checks that no data was lost.
 pub(super) fn one_is_refused(seed: u64) -> Checked {
     let unique = kontiki_storage::random_u64().map_err(|error| violation(&error))?;
-    let directory = std::env::temp_dir().join(format!("kontiki-plant-{unique:016x}"));
-    let checked = run(&directory, seed);
-    fs::remove_dir_all(&directory).map_err(|error| violation(&error))?;
+    let dir = std::env::temp_dir().join(format!("kontiki-plant-{unique:016x}"));
+    let checked = run(&dir, seed);
+    fs::remove_dir_all(&dir).map_err(|error| violation(&error))?;
     checked
 }
 
-fn violation(seen: &dyn std::fmt::Display) -> Violation {
-    Violation::new(PROPERTY, seen.to_string())
+fn violation(error: &dyn std::fmt::Display) -> Violation {
+    Violation::new(PROPERTY, error.to_string())
 }
 
-fn open(directory: &Path) -> Result<FjallEngine, kontiki_storage::engine::EngineError> {
-    FjallEngine::open(&directory.join("state"), FjallConfig::default())
+fn open(dir: &Path) -> Result<FjallEngine, kontiki_storage::engine::EngineError> {
+    FjallEngine::open(&dir.join("state"), FjallConfig::default())
 }
 
-fn run(directory: &Path, seed: u64) -> Checked {
+fn run(dir: &Path, seed: u64) -> Checked {
     let failed = |error: &dyn std::fmt::Display| violation(error);
-    let mut engine = open(directory).map_err(|error| failed(&error))?;
+    let mut engine = open(dir).map_err(|error| failed(&error))?;
     let mut store = engine.open_group(GROUP).map_err(|error| failed(&error))?;
     for step in 1..=STEPS {
         let row = (Bytes::from(format!("key {step}")), Some(Bytes::from("value").into()));
@@ -48,21 +48,21 @@ fn run(directory: &Path, seed: u64) -> Checked {
     drop((store, engine));
 
     let mut files = Vec::new();
-    list(&directory.join("state"), &mut files).map_err(|error| failed(&error))?;
+    list(&dir.join("state"), &mut files).map_err(|error| failed(&error))?;
     files.sort();
-    let refused = &files[usize::try_from(seed).unwrap_or(0) % files.len()];
-    let kept = directory.join("kept");
+    let unreadable = &files[usize::try_from(seed).unwrap_or(0) % files.len()];
+    let backup = dir.join("kept");
     // Replace the file with a symlink to itself, so that every access fails.
-    let swap = fs::rename(refused, &kept).and_then(|()| symlink(refused, refused));
+    let swap = fs::rename(unreadable, &backup).and_then(|()| symlink(unreadable, unreadable));
     swap.map_err(|error| failed(&error))?;
     // Opening may succeed or fail, but must leave the files in place.
-    drop(open(directory));
-    if !refused.is_symlink() {
-        return Err(violation(&format!("{} was moved or removed", refused.display())));
+    drop(open(dir));
+    if !unreadable.is_symlink() {
+        return Err(violation(&format!("{} was moved or removed", unreadable.display())));
     }
-    fs::rename(&kept, refused).map_err(|error| failed(&error))?;
+    fs::rename(&backup, unreadable).map_err(|error| failed(&error))?;
 
-    let mut engine = open(directory).map_err(|error| failed(&error))?;
+    let mut engine = open(dir).map_err(|error| failed(&error))?;
     let store = engine.open_group(GROUP).map_err(|error| failed(&error))?;
     let rows = store.range(b"", b"z", usize::MAX).map_err(|error| failed(&error))?.len();
     match rows as u64 {
@@ -71,8 +71,8 @@ fn run(directory: &Path, seed: u64) -> Checked {
     }
 }
 
-fn list(directory: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
-    for entry in fs::read_dir(directory)? {
+fn list(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         if path.is_dir() {
             list(&path, files)?;

@@ -13,14 +13,14 @@ impl<T> Default for ByIndex<T> {
 }
 
 impl<T: Copy> ByIndex<T> {
-    /// Returns the value at `index`, inserting `first` if there is none.
+    /// Returns the value at `index`, inserting `default` if there is none.
     #[inline]
-    pub(super) fn get_or_insert(&mut self, index: Index, first: T) -> T {
-        let at = index.0 as usize;
-        if at >= self.0.len() {
-            self.0.resize(at + 1, None);
+    pub(super) fn get_or_insert(&mut self, index: Index, default: T) -> T {
+        let position = index.0 as usize;
+        if position >= self.0.len() {
+            self.0.resize(position + 1, None);
         }
-        *self.0[at].get_or_insert(first)
+        *self.0[position].get_or_insert(default)
     }
 
     pub(super) fn get(&self, index: Index) -> Option<T> {
@@ -29,12 +29,12 @@ impl<T: Copy> ByIndex<T> {
 
     /// Iterates over the values at `first` and above.
     pub(super) fn from(&self, first: Index) -> impl Iterator<Item = (Index, T)> + '_ {
-        let known = self.0.iter().enumerate().skip(first.0 as usize);
-        known.filter_map(|(at, of)| Some((Index(at as u64), (*of)?)))
+        let values = self.0.iter().enumerate().skip(first.0 as usize);
+        values.filter_map(|(position, value)| Some((Index(position as u64), (*value)?)))
     }
 
     /// Returns the highest index that has a value.
     pub(super) fn last(&self) -> Option<Index> {
-        self.0.iter().rposition(Option::is_some).map(|at| Index(at as u64))
+        self.0.iter().rposition(Option::is_some).map(|position| Index(position as u64))
     }
 }

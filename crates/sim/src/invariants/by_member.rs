@@ -14,11 +14,11 @@ impl<T> Default for ByMember<T> {
 
 impl<T> ByMember<T> {
     /// Sets the value for `member`, and returns the previous one.
-    pub(super) fn insert(&mut self, member: Member, of: T) -> Option<T> {
+    pub(super) fn insert(&mut self, member: Member, value: T) -> Option<T> {
         match self.0.iter_mut().find(|(other, _)| *other == member) {
-            Some((_, known)) => Some(std::mem::replace(known, of)),
+            Some((_, existing)) => Some(std::mem::replace(existing, value)),
             None => {
-                self.0.push((member, of));
+                self.0.push((member, value));
                 None
             }
         }

@@ -9,28 +9,30 @@ use super::{Checked, Violation};
 
 /// The cluster version checker for one group.
 #[derive(Debug, Default)]
-pub struct GroupLevel {
+pub struct GroupVersion {
     /// The entries that raised the group's version.
     raised: BTreeMap<Index, ClusterVersion>,
 }
 
-impl GroupLevel {
-    /// Records that the applied entry at `index` raises the group's version to `level`.
-    pub fn raises(&mut self, index: Index, level: ClusterVersion) {
-        self.raised.insert(index, level);
+impl GroupVersion {
+    /// Records that the applied entry at `index` raises the group's version to `version`.
+    pub fn raises(&mut self, index: Index, version: ClusterVersion) {
+        self.raised.insert(index, version);
     }
 
-    /// Checks the version `level` of a replica that has applied its log up to `applied`.
+    /// Checks the version `version` of a replica that has applied its log up to `applied`.
     ///
     /// # Errors
     /// The log prefix implies a different version.
-    pub fn has(&self, node: NodeId, applied: Index, level: ClusterVersion) -> Checked {
-        let expected = self.raised.range(..=applied).map(|(_, level)| *level).max();
+    pub fn has(&self, node: NodeId, applied: Index, version: ClusterVersion) -> Checked {
+        let expected = self.raised.range(..=applied).map(|(_, version)| *version).max();
         match expected.unwrap_or_default() {
-            expected if expected == level => Ok(()),
+            expected if expected == version => Ok(()),
             expected => Err(Violation::new(
-                "A replica has the level of its log",
-                format!("{node} has level {level} at {applied}, where the log has {expected}"),
+                "The cluster version matches the log",
+                format!(
+                    "{node} has version {version} at {applied}, but the log implies {expected}"
+                ),
             )),
         }
     }

@@ -25,13 +25,13 @@ pub struct Leading<'a> {
 }
 
 impl CommitByMajority {
-    /// Creates a checker for a group whose log starts after `begins`, which counts as committed.
-    pub fn beginning_after(begins: Index) -> Self {
-        Self { highest: begins, ..Self::default() }
+    /// Creates a checker for a group whose log starts after `base`, which counts as committed.
+    pub fn beginning_after(base: Index) -> Self {
+        Self { highest: base, ..Self::default() }
     }
 
     /// Checks the commit index of `member`. `leading` is set if it is a leader, `term_at` returns
-    /// the term of an entry in its log, and `holds` returns whether an entry is durable on a
+    /// the term of an entry in its log, and `is_durable` returns whether an entry is durable on a
     /// member.
     ///
     /// # Errors
@@ -42,23 +42,25 @@ impl CommitByMajority {
         commit: Index,
         leading: Option<Leading<'_>>,
         term_at: impl Fn(Index) -> Option<Term>,
-        holds: impl Fn(Member, LogId) -> bool,
+        is_durable: impl Fn(Member, LogId) -> bool,
     ) -> Checked {
-        let before = self.known.insert(member, commit).unwrap_or(Index(0));
-        if commit < before {
-            return fails(format!("{member} goes back from {before} to {commit}"));
+        let previous = self.known.insert(member, commit).unwrap_or(Index(0));
+        if commit < previous {
+            return fails(format!(
+                "the commit index of {member} regresses from {previous} to {commit}"
+            ));
         }
         if commit <= self.highest {
             return Ok(());
         }
         let Some(Leading { term, membership }) = leading else {
-            return fails(format!("{member} follows, and is the first to commit {commit}"));
+            return fails(format!("follower {member} is the first to commit {commit}"));
         };
         if term_at(commit) != Some(term) {
             return fails(format!("{member} leads {term} and commits {commit} of another term"));
         }
         let id = LogId::new(term, commit);
-        if !membership.majority(|voter| holds(voter, id)) {
+        if !membership.majority(|voter| is_durable(voter, id)) {
             return fails(format!("{member} commits {id}, which no majority has on disk"));
         }
         self.highest = commit;
@@ -76,6 +78,6 @@ impl CommitByMajority {
     }
 }
 
-fn fails(seen: String) -> Checked {
-    Err(Violation::new("The commit rule", seen))
+fn fails(message: String) -> Checked {
+    Err(Violation::new("The commit rule", message))
 }

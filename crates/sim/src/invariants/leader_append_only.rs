@@ -25,12 +25,14 @@ impl LeaderAppendOnly {
         last: LogId,
         term_at: impl Fn(Index) -> Option<Term>,
     ) -> Checked {
-        if let Some((in_term, had)) = self.last.insert(member, (term, last))
-            && in_term == term
-            && (last.index < had.index || term_at(had.index).is_some_and(|now| now != had.term))
+        if let Some((previous_term, previous_last)) = self.last.insert(member, (term, last))
+            && previous_term == term
+            && (last.index < previous_last.index
+                || term_at(previous_last.index).is_some_and(|now| now != previous_last.term))
         {
-            let seen = format!("{member} leads {term}, had {had} and now ends at {last}");
-            return Err(Violation::new("Leader Append-Only", seen));
+            let message =
+                format!("{member} leads {term}, had {previous_last} and now ends at {last}");
+            return Err(Violation::new("Leader Append-Only", message));
         }
         Ok(())
     }

@@ -24,11 +24,11 @@ impl LeaderCompleteness {
     /// # Errors
     /// A different entry was committed at that index.
     pub fn commits(&mut self, id: LogId, term: Term) -> Checked {
-        let (known, _) = self.committed.get_or_insert(id.index, (id, term));
-        if known == id {
+        let (committed, _) = self.committed.get_or_insert(id.index, (id, term));
+        if committed == id {
             return Ok(());
         }
-        fails(format!("{known} and {id} are both committed"))
+        fails(format!("{committed} and {id} are both committed"))
     }
 
     /// Checks the log of `member`, the leader of `term`. `first` returns its first index, and
@@ -50,8 +50,8 @@ impl LeaderCompleteness {
         if self.checked.insert(term, member) == Some(member) {
             return Ok(());
         }
-        for (index, (id, in_term)) in self.committed.from(first()) {
-            if in_term < term && term_at(index) != Some(id.term) {
+        for (index, (id, commit_term)) in self.committed.from(first()) {
+            if commit_term < term && term_at(index) != Some(id.term) {
                 return fails(format!("{member}, which leads {term}, lacks committed {id}"));
             }
         }
@@ -69,6 +69,6 @@ impl LeaderCompleteness {
     }
 }
 
-fn fails(seen: String) -> Checked {
-    Err(Violation::new("Leader Completeness", seen))
+fn fails(message: String) -> Checked {
+    Err(Violation::new("Leader Completeness", message))
 }

@@ -32,8 +32,9 @@ impl LeaseExclusivity {
     pub fn holds(&self, member: Member, term: Term, lease: bool) -> Checked {
         match self.latest {
             Some((latest, other)) if lease && term < latest => {
-                let seen = format!("{member} holds a lease of {term}, and {other} leads {latest}");
-                Err(Violation::new("A lease excludes other leaders", seen))
+                let message =
+                    format!("{member} holds a lease of {term}, and {other} leads {latest}");
+                Err(Violation::new("A lease excludes other leaders", message))
             }
             _ => Ok(()),
         }

@@ -30,18 +30,18 @@ impl LogMatching {
     pub fn has(&mut self, id: LogId, previous: Term, content: u64) -> Checked {
         let (term, before, first) =
             self.entries.get_or_insert(id.index, (id.term, previous, content));
-        let known = if term == id.term {
+        let recorded = if term == id.term {
             (before, first)
         } else {
             *self.others.entry(id).or_insert((previous, content))
         };
-        if known == (previous, content) {
+        if recorded == (previous, content) {
             return Ok(());
         }
-        let seen = format!(
+        let message = format!(
             "entry {id} after {previous} with content {content:x}, and after {} with {:x}",
-            known.0, known.1
+            recorded.0, recorded.1
         );
-        Err(Violation::new("Log Matching", seen))
+        Err(Violation::new("Log Matching", message))
     }
 }

@@ -4,6 +4,8 @@ mod by_index;
 mod by_member;
 mod cluster_version;
 mod commit_by_majority;
+#[doc(hidden)]
+mod compat;
 mod election_safety;
 mod leader_append_only;
 mod leader_completeness;
@@ -16,7 +18,7 @@ mod votes;
 
 use std::fmt;
 
-pub use cluster_version::GroupLevel;
+pub use cluster_version::GroupVersion;
 pub use commit_by_majority::{CommitByMajority, Leading};
 pub use election_safety::ElectionSafety;
 pub use leader_append_only::LeaderAppendOnly;
@@ -27,6 +29,9 @@ pub use read_index::ReadIndex;
 pub use slot_ownership::SlotOwnership;
 pub use state_machine_safety::StateMachineSafety;
 pub use votes::Votes;
+
+#[doc(hidden)]
+pub use compat::*;
 
 /// A violation of a checked property.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -26,8 +26,8 @@ impl SlotOwnership {
     /// # Errors
     /// A group serves a slot that the configuration does not assign to it.
     pub fn owns(&mut self, configuration: Arc<Configuration>) -> Checked {
-        let known = self.configuration.as_ref().map(|known| known.epoch());
-        if known.is_some_and(|known| known >= configuration.epoch()) {
+        let recorded = self.configuration.as_ref().map(|recorded| recorded.epoch());
+        if recorded.is_some_and(|recorded| recorded >= configuration.epoch()) {
             return Ok(());
         }
         self.configuration = Some(configuration);
@@ -40,7 +40,7 @@ impl SlotOwnership {
     /// # Errors
     /// One of the slots is not assigned to the group.
     pub fn serves(&mut self, group: GroupId, index: Index, slots: SlotSet) -> Checked {
-        if self.serving.get(&group).is_some_and(|(known, _)| *known >= index) {
+        if self.serving.get(&group).is_some_and(|(recorded, _)| *recorded >= index) {
             return Ok(());
         }
         self.serving.insert(group, (index, slots));
@@ -59,15 +59,15 @@ impl SlotOwnership {
             return Ok(());
         };
         for (first, last, owner) in configuration.runs() {
-            let of_another = SlotSet::range(first, last);
+            let range = SlotSet::range(first, last);
             if owner != Some(group)
-                && let Some(slot) = slots.first_common(&of_another)
+                && let Some(slot) = slots.first_common(&range)
             {
                 let epoch = configuration.epoch();
-                let seen = format!(
+                let message = format!(
                     "{group} serves slot {slot} at {index}, which is {owner:?}'s in epoch {epoch}"
                 );
-                return Err(Violation::new("At most one group serves a slot", seen));
+                return Err(Violation::new("At most one group serves a slot", message));
             }
         }
         Ok(())

@@ -23,11 +23,14 @@ impl StateMachineSafety {
         if id.index != before.next() {
             return fails(format!("entry {id} is applied after {before}"));
         }
-        let known = self.entries.get_or_insert(id.index, (id, content));
-        if known == (id, content) {
+        let recorded = self.entries.get_or_insert(id.index, (id, content));
+        if recorded == (id, content) {
             return Ok(());
         }
-        fails(format!("{id} is applied where {} was, contents {content:x}, {:x}", known.0, known.1))
+        fails(format!(
+            "{id} is applied where {} was, contents {content:x}, {:x}",
+            recorded.0, recorded.1
+        ))
     }
 
     /// Records a replica's state hash at `index`, reached by applying entries or installing a
@@ -36,8 +39,8 @@ impl StateMachineSafety {
     /// # Errors
     /// Another replica had a different hash at that index.
     pub fn has_state(&mut self, index: Index, state: u64) -> Checked {
-        let known = self.states.get_or_insert(index, state);
-        if known == state {
+        let recorded = self.states.get_or_insert(index, state);
+        if recorded == state {
             return Ok(());
         }
         fails(format!("two states after {index}"))
@@ -49,6 +52,6 @@ impl StateMachineSafety {
     }
 }
 
-fn fails(seen: String) -> Checked {
-    Err(Violation::new("State Machine Safety", seen))
+fn fails(message: String) -> Checked {
+    Err(Violation::new("State Machine Safety", message))
 }

@@ -17,12 +17,12 @@ fn id(term: u64, index: u64) -> LogId {
 fn violates(property: &str, checked: Checked) {
     match checked {
         Err(violation) => assert_eq!(violation.property, property),
-        Ok(()) => panic!("{property} is not seen to be violated"),
+        Ok(()) => panic!("{property} violation was not detected"),
     }
 }
 
 #[test]
-fn two_leaders_of_a_term() {
+fn detects_two_leaders_in_a_term() {
     let mut safety = ElectionSafety::default();
     safety.leads(member(1), Term(1)).unwrap();
     safety.leads(member(2), Term(2)).unwrap();
@@ -31,7 +31,7 @@ fn two_leaders_of_a_term() {
 }
 
 #[test]
-fn a_leader_whose_log_got_shorter() {
+fn detects_truncated_leader_log() {
     let mut append_only = LeaderAppendOnly::default();
     append_only.leads(member(1), Term(2), id(2, 5), |_| None).unwrap();
     append_only.leads(member(1), Term(2), id(2, 6), |_| Some(Term(2))).unwrap();
@@ -42,7 +42,7 @@ fn a_leader_whose_log_got_shorter() {
 }
 
 #[test]
-fn a_leader_that_overwrote_an_entry() {
+fn detects_overwritten_leader_entry() {
     let mut append_only = LeaderAppendOnly::default();
     append_only.leads(member(1), Term(3), id(2, 5), |_| None).unwrap();
     violates(
@@ -52,7 +52,7 @@ fn a_leader_that_overwrote_an_entry() {
 }
 
 #[test]
-fn a_log_that_got_shorter_before_its_owner_led_again() {
+fn allows_truncation_between_terms() {
     let mut append_only = LeaderAppendOnly::default();
     append_only.leads(member(1), Term(2), id(2, 5), |_| None).unwrap();
     append_only.stops(member(1));
@@ -60,7 +60,7 @@ fn a_log_that_got_shorter_before_its_owner_led_again() {
 }
 
 #[test]
-fn one_entry_with_two_contents() {
+fn detects_conflicting_entry_contents() {
     let mut matching = LogMatching::default();
     matching.has(id(2, 5), Term(1), 7).unwrap();
     matching.has(id(2, 5), Term(1), 7).unwrap();
@@ -70,7 +70,7 @@ fn one_entry_with_two_contents() {
 }
 
 #[test]
-fn one_entry_after_two_others() {
+fn detects_conflicting_predecessors() {
     let mut matching = LogMatching::default();
     matching.has(id(3, 5), Term(1), 7).unwrap();
     matching.has(id(4, 5), Term(3), 9).unwrap();
@@ -79,29 +79,29 @@ fn one_entry_after_two_others() {
 }
 
 #[test]
-fn a_leader_without_a_committed_entry() {
+fn detects_leader_missing_committed_entry() {
     let mut completeness = LeaderCompleteness::default();
     completeness.commits(id(1, 1), Term(1)).unwrap();
     completeness.commits(id(1, 2), Term(1)).unwrap();
-    let whole = |_| Some(Term(1));
-    completeness.leads(member(1), Term(2), || Index(1), whole).unwrap();
+    let complete_log = |_| Some(Term(1));
+    completeness.leads(member(1), Term(2), || Index(1), complete_log).unwrap();
     // A leader of an earlier term need not have the entry.
     completeness.leads(member(3), Term(1), || Index(1), |_| None).unwrap();
-    let lacks = |at: Index| (at.0 < 2).then_some(Term(1));
-    violates("Leader Completeness", completeness.leads(member(2), Term(3), || Index(1), lacks));
+    let short_log = |at: Index| (at.0 < 2).then_some(Term(1));
+    violates("Leader Completeness", completeness.leads(member(2), Term(3), || Index(1), short_log));
     let other = |_| Some(Term(3));
     violates("Leader Completeness", completeness.leads(member(2), Term(4), || Index(1), other));
 }
 
 #[test]
-fn two_committed_entries_at_an_index() {
+fn detects_conflicting_commits() {
     let mut completeness = LeaderCompleteness::default();
     completeness.commits(id(1, 1), Term(1)).unwrap();
     violates("Leader Completeness", completeness.commits(id(2, 1), Term(2)));
 }
 
 #[test]
-fn two_entries_applied_at_an_index() {
+fn detects_conflicting_applies() {
     let mut safety = StateMachineSafety::default();
     safety.applies(Index(4), id(1, 5), 7).unwrap();
     safety.applies(Index(4), id(1, 5), 7).unwrap();
@@ -110,14 +110,14 @@ fn two_entries_applied_at_an_index() {
 }
 
 #[test]
-fn an_entry_applied_twice_or_after_a_gap() {
+fn detects_duplicate_apply_and_gap() {
     let mut safety = StateMachineSafety::default();
     violates("State Machine Safety", safety.applies(Index(5), id(1, 5), 7));
     violates("State Machine Safety", safety.applies(Index(3), id(1, 5), 7));
 }
 
 #[test]
-fn two_states_after_an_entry() {
+fn detects_diverged_states() {
     let mut safety = StateMachineSafety::default();
     safety.has_state(Index(5), 1).unwrap();
     safety.has_state(Index(6), 2).unwrap();
@@ -132,17 +132,17 @@ fn knows(
     rule: &mut CommitByMajority,
     node: u64,
     commit: u64,
-    leads: Option<u64>,
+    leader_term: Option<u64>,
     disks: [u64; 3],
 ) -> Checked {
     let membership = Membership::new([1, 2, 3].map(member), []);
-    let leading = leads.map(|term| Leading { term: Term(term), membership: &membership });
-    let holds = |of: Member, id: LogId| disks[of.node.0 as usize - 1] >= id.index.0;
-    rule.knows(member(node), Index(commit), leading, |_| Some(Term(2)), holds)
+    let leading = leader_term.map(|term| Leading { term: Term(term), membership: &membership });
+    let is_durable = |voter: Member, id: LogId| disks[voter.node.0 as usize - 1] >= id.index.0;
+    rule.knows(member(node), Index(commit), leading, |_| Some(Term(2)), is_durable)
 }
 
 #[test]
-fn a_commit_without_a_majority() {
+fn detects_commit_without_majority() {
     let mut rule = CommitByMajority::default();
     knows(&mut rule, 1, 3, Some(2), [3, 3, 0]).unwrap();
     knows(&mut rule, 2, 3, None, [3, 3, 0]).unwrap();
@@ -150,19 +150,19 @@ fn a_commit_without_a_majority() {
 }
 
 #[test]
-fn a_commit_of_an_older_term_by_count() {
+fn detects_commit_of_older_term() {
     let mut rule = CommitByMajority::default();
     violates(RULE, knows(&mut rule, 1, 3, Some(3), [3, 3, 3]));
 }
 
 #[test]
-fn a_follower_that_is_the_first_to_commit() {
+fn detects_commit_by_follower() {
     let mut rule = CommitByMajority::default();
     violates(RULE, knows(&mut rule, 2, 3, None, [3, 3, 3]));
 }
 
 #[test]
-fn a_commit_index_that_goes_back() {
+fn detects_commit_index_regression() {
     let mut rule = CommitByMajority::default();
     knows(&mut rule, 1, 3, Some(2), [3, 3, 3]).unwrap();
     violates(RULE, knows(&mut rule, 1, 2, Some(2), [3, 3, 3]));
@@ -172,7 +172,7 @@ fn a_commit_index_that_goes_back() {
 }
 
 #[test]
-fn a_read_that_would_miss_a_commit() {
+fn detects_stale_read_index() {
     let mut reads = ReadIndex::default();
     reads.asked(1, Index(4));
     reads.asked(2, Index(4));

@@ -51,8 +51,8 @@ impl Votes {
     }
 }
 
-fn fails(seen: String) -> Checked {
-    Err(Violation::new("Votes are durable and given once", seen))
+fn fails(message: String) -> Checked {
+    Err(Violation::new("Votes are durable and cast once", message))
 }
 
 #[cfg(test)]
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_needs_the_votes_of_a_majority_on_disk() {
+    fn leader_needs_durable_majority() {
         let group = Membership::new([1, 2, 3].map(member), []);
         let mut votes = Votes::default();
         votes.votes(member(1), Term(1), member(1)).expect("the first");

@@ -20,16 +20,16 @@ use crate::store_cluster::StoreConfig;
 
 /// The suite's scenarios.
 pub(super) const SUITE: &[Lab] = &[
-    lab("lab-diskv-basic", "keys in many slots are written, appended to and read", basic),
-    lab("lab-diskv-move", "the group moves to other nodes with all keys; the old ones go", moves),
-    lab("lab-diskv-limp", "one replica is dead; it is replaced, and keys stay", limp),
+    lab("lab-diskv-basic", "sets, appends and gets on keys in many slots", basic),
+    lab("lab-diskv-move", "all replicas move to other nodes without losing keys", moves),
+    lab("lab-diskv-limp", "a dead replica is replaced without losing keys", limp),
     lab("lab-diskv-concurrent", "10 appenders while replicas move", |seed| concurrent(seed, false)),
     lab("lab-diskv-concurrent-unreliable", "the same over an unreliable network", |seed| {
         concurrent(seed, true)
     }),
     lab(
         "lab-diskv-basic-persistence",
-        "all killed: no Get in 3 s; restarted: all there",
+        "all nodes crash: no GET for 3 s, and no data lost after the restart",
         persistence,
     ),
     lab("lab-diskv-one-restart", "each node in turn is killed and restarted", one_restart),
@@ -43,7 +43,7 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-diskv-concurrent-crash-reliable",
-        "5 appenders; 3 kills with the disk kept, 3 with it lost; right on every majority",
+        "5 appenders; 3 kills with the disk kept, 3 with it lost; correct on every majority",
         concurrent_crash,
     ),
     lab(
@@ -53,12 +53,12 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-diskv-rejoin-mix1",
-        "a stale node and two with lost disks answer nothing for 3 s",
+        "a stale node and two with lost disks serve nothing for 3 s",
         rejoin_mix1,
     ),
     lab(
         "lab-diskv-rejoin-mix3",
-        "a node with a lost disk and two stale ones do not change what was agreed",
+        "a node with a lost disk and two stale ones cannot overwrite committed data",
         rejoin_mix3,
     ),
 ];
@@ -69,21 +69,21 @@ fn idle(service: &mut Service, time: Duration) -> Checked {
     service.run(time)
 }
 
-fn others(service: &Service, than: &[NodeId]) -> Vec<NodeId> {
-    service.cluster.node_ids().into_iter().filter(|node| !than.contains(node)).collect()
+fn others(service: &Service, except: &[NodeId]) -> Vec<NodeId> {
+    service.cluster.node_ids().into_iter().filter(|node| !except.contains(node)).collect()
 }
 
 fn set_keys(service: &mut Service, clerk: Clerk, round: u64) -> Checked {
-    for at in 0..10 {
-        let (key, value) = (format!("key-{at}"), format!("{at} in round {round}"));
+    for index in 0..10 {
+        let (key, value) = (format!("key-{index}"), format!("{index} in round {round}"));
         demand_eq!(service.ask(clerk, &["SET", &key, &value])?, Reply::Ok, "the reply");
     }
     Ok(())
 }
 
 fn check_keys(service: &mut Service, clerk: Clerk, round: u64) -> Checked {
-    for at in 0..10 {
-        let (key, value) = (format!("key-{at}"), format!("{at} in round {round}"));
+    for index in 0..10 {
+        let (key, value) = (format!("key-{index}"), format!("{index} in round {round}"));
         demand_eq!(service.get(clerk, &key)?, value.as_bytes(), "the value");
     }
     Ok(())
@@ -105,7 +105,7 @@ fn basic(seed: u64) -> Checked {
     for round in 0..5 {
         set_keys(&mut service, clerk, round)?;
         let appended = service.ask(clerk, &["APPEND", "key-3", "!"])?;
-        demand!(matches!(appended, Reply::Integer(_)), "APPEND is answered by {appended:?}");
+        demand!(matches!(appended, Reply::Integer(_)), "APPEND returns {appended:?}");
         let expected = format!("3 in round {round}!");
         demand_eq!(service.get(clerk, "key-3")?, expected.as_bytes(), "the value");
         service.ask(clerk, &["SET", "key-3", &format!("3 in round {round}")])?;
@@ -138,20 +138,20 @@ fn moves(seed: u64) -> Checked {
     let mut service = with_spares(seed);
     let clerk = service.clerk_of(&[1, 2, 3].map(NodeId));
     set_keys(&mut service, clerk, 1)?;
-    for at in 1..=3 {
-        move_replica(&mut service, NodeId(at), NodeId(at + 3), idle)?;
+    for index in 1..=3 {
+        move_replica(&mut service, NodeId(index), NodeId(index + 3), idle)?;
     }
-    for at in 1..=3 {
-        service.crash(NodeId(at));
+    for index in 1..=3 {
+        service.crash(NodeId(index));
     }
     let clerk = service.clerk_of(&[4, 5, 6].map(NodeId));
     check_keys(&mut service, clerk, 1)?;
     set_keys(&mut service, clerk, 2)?;
     check_keys(&mut service, clerk, 2)?;
     // The removed nodes must not serve reads, even if they restart on their own.
-    for at in 1..=3 {
-        service.start(NodeId(at))?;
-        service.crash(NodeId(at + 3));
+    for index in 1..=3 {
+        service.start(NodeId(index))?;
+        service.crash(NodeId(index + 3));
     }
     check_silence(&mut service, NodeId(seed % 3 + 1))
 }
@@ -169,8 +169,9 @@ fn limp(seed: u64) -> Checked {
     // The group has three replicas again, so it tolerates another failure.
     let second = NodeId(dead.0 % 3 + 1);
     service.crash(second);
-    let left: Vec<_> = all.into_iter().filter(|&node| node != dead && node != second).collect();
-    service.turn_to(clerk, &left);
+    let survivors: Vec<_> =
+        all.into_iter().filter(|&node| node != dead && node != second).collect();
+    service.turn_to(clerk, &survivors);
     check_keys(&mut service, clerk, 2)?;
     set_keys(&mut service, clerk, 3)?;
     check_keys(&mut service, clerk, 3)
@@ -247,7 +248,7 @@ fn check_use(service: &mut Service, limit: u64) -> Checked {
         let nodes = service.cluster.node_ids().into_iter();
         let bytes: u64 = nodes.map(|node| service.cluster.live_bytes(node)).sum();
         demand!(bytes <= limit, "the nodes keep {bytes} bytes; {limit} are allowed");
-        demand!(bytes >= 3000, "{bytes} bytes cannot be all that three nodes keep");
+        demand!(bytes >= 3000, "{bytes} bytes is too little for three nodes");
     }
     Ok(())
 }
@@ -255,9 +256,9 @@ fn check_use(service: &mut Service, limit: u64) -> Checked {
 fn disk_use(seed: u64) -> Checked {
     let mut service = Service::new(compacting(3, SMALL_LOG), seed);
     let clerk = service.clerk();
-    let value = |at: usize| format!("{at:04}").repeat(250);
-    for at in 0..110 {
-        service.ask(clerk, &["SET", "k", &value(at)])?;
+    let value = |index: usize| format!("{index:04}").repeat(250);
+    for index in 0..110 {
+        service.ask(clerk, &["SET", "k", &value(index)])?;
     }
     check_use(&mut service, 20_000)?;
     demand_eq!(service.get(clerk, "k")?, value(109).as_bytes(), "the value");
@@ -282,10 +283,10 @@ fn one_lost(seed: u64) -> Checked {
     let clerk = service.clerk();
     set_keys(&mut service, clerk, 0)?;
     for (round, node) in service.cluster.node_ids().into_iter().enumerate() {
-        let begun = service.cluster.now();
+        let start = service.cluster.now();
         service.lose_disk(node, idle)?;
-        let took = service.cluster.now().since(begun);
-        demand!(took <= 2 * SECOND, "{node} takes {took:?} to heal");
+        let elapsed = service.cluster.now().since(start);
+        demand!(elapsed <= 2 * SECOND, "{node} takes {elapsed:?} to heal");
         check_keys(&mut service, clerk, round as u64)?;
         set_keys(&mut service, clerk, round as u64 + 1)?;
         // The rebuilt node counts towards the quorum, so another node may fail.
@@ -327,10 +328,10 @@ fn concurrent_crash(seed: u64) -> Checked {
     let mut service = Service::new(compacting(3, 32 << 10), seed);
     service.leader()?;
     let mut appenders = Appenders::new(&mut service, 5)?;
-    for turn in 0..6 {
+    for round in 0..6 {
         appenders.run(&mut service, SECOND / 2)?;
         let node = NodeId(service.cluster.random().between(1, 3));
-        if turn % 2 == 0 {
+        if round % 2 == 0 {
             service.crash(node);
             appenders.run(&mut service, SECOND / 2)?;
             service.start(node)?;
@@ -360,8 +361,8 @@ fn simultaneous(seed: u64) -> Checked {
         if round > 0 {
             appenders.go_on(&mut service)?;
         }
-        let moment = service.cluster.random().time(Duration::ZERO, Duration::from_millis(60));
-        appenders.run(&mut service, moment)?;
+        let delay = service.cluster.random().time(Duration::ZERO, Duration::from_millis(60));
+        appenders.run(&mut service, delay)?;
         let node = NodeId(service.cluster.random().between(1, 3));
         if service.cluster.random().chance(500) {
             service.lose_disk(node, |service, time| appenders.run(service, time))?;
@@ -395,7 +396,7 @@ fn rejoin_mix1(seed: u64) -> Checked {
     service.start(stale)?;
     for node in [stale, ring(3), ring(4)] {
         check_silence(&mut service, node)?;
-        demand_eq!(service.cluster.leader(), None, "who leads without a majority");
+        demand_eq!(service.cluster.leader(), None, "the leader without a majority");
     }
     service.start(ring(1))?;
     service.start(ring(2))?;
@@ -429,7 +430,7 @@ fn rejoin_mix3(seed: u64) -> Checked {
     service.start(ring(0))?;
     service.start(ring(1))?;
     check_silence(&mut service, ring(0))?;
-    demand_eq!(service.cluster.leader(), None, "who leads without a majority");
+    demand_eq!(service.cluster.leader(), None, "the leader without a majority");
     // Restart an up-to-date node.
     service.start(ring(3))?;
     let reader = service.clerk_of(&[ring(0), ring(1), ring(3)]);

@@ -13,10 +13,10 @@ use crate::invariants::Checked;
 
 /// The suite's scenarios.
 pub(super) const SUITE: &[Lab] = &[
-    lab("lab-kvraft-basic", "1 clerk, 5 nodes; the log stays whole", |seed| {
+    lab("lab-kvraft-basic", "1 clerk, 5 nodes; no log compaction", |seed| {
         Generic::new(1, 5).run(seed)
     }),
-    lab("lab-kvraft-concurrent", "5 clerks, 5 nodes; the log stays whole", |seed| {
+    lab("lab-kvraft-concurrent", "5 clerks, 5 nodes; no log compaction", |seed| {
         Generic::new(5, 5).run(seed)
     }),
     lab("lab-kvraft-unreliable", "the same over an unreliable network", |seed| {
@@ -27,7 +27,7 @@ pub(super) const SUITE: &[Lab] = &[
     lab("lab-kvraft-speed-snapshots", "the same with a log of at most 8,000 bytes", speed_cutting),
     lab(
         "lab-kvraft-one-partition",
-        "a minority answers nothing for 1 s, the majority goes on; all is done 3 s after it heals",
+        "only the majority makes progress; pending calls complete within 3 s of the heal",
         one_partition,
     ),
     lab("lab-kvraft-many-partitions-one-client", "1 clerk, 5 nodes, partitions", |seed| {
@@ -36,12 +36,10 @@ pub(super) const SUITE: &[Lab] = &[
     lab("lab-kvraft-many-partitions-many-clients", "5 clerks, 5 nodes, partitions", |seed| {
         Generic::new(5, 5).partitions().run(seed)
     }),
-    lab(
-        "lab-kvraft-persist-one-client",
-        "1 clerk; three times the power of 5 nodes fails",
-        |seed| Generic::new(1, 5).crash().run(seed),
-    ),
-    lab("lab-kvraft-persist-concurrent", "5 clerks; three times the power of all fails", |seed| {
+    lab("lab-kvraft-persist-one-client", "1 clerk; 5 nodes lose power three times", |seed| {
+        Generic::new(1, 5).crash().run(seed)
+    }),
+    lab("lab-kvraft-persist-concurrent", "5 clerks; all nodes lose power three times", |seed| {
         Generic::new(5, 5).crash().run(seed)
     }),
     lab("lab-kvraft-persist-concurrent-unreliable", "the same, unreliable", |seed| {
@@ -55,12 +53,12 @@ pub(super) const SUITE: &[Lab] = &[
     }),
     lab(
         "lab-kvraft-persist-partition-unreliable-linearizable",
-        "15 clerks on common keys, 7 nodes, all faults",
+        "15 clerks on shared keys, 7 nodes, all faults",
         |seed| Generic::new(15, 7).crash().partitions().unreliable().random_keys().run(seed),
     ),
     lab(
         "lab-kvraft-snapshot-rpc",
-        "a node that missed 50 writes has all by a snapshot",
+        "a node that missed 50 writes catches up by snapshot",
         snapshot_rpc,
     ),
     lab(
@@ -87,7 +85,7 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-kvraft-snapshot-unreliable-recover-concurrent-partition-linearizable",
-        "15 clerks on common keys, 7 nodes, all of that",
+        "15 clerks on shared keys, 7 nodes, all of the above",
         |seed| {
             let generic = Generic::new(15, 7).snapshots().unreliable().crash().partitions();
             generic.random_keys().run(seed)
@@ -104,21 +102,21 @@ fn one_key(seed: u64) -> Checked {
 
 /// Appends tokens to one key from concurrent clerks. The final value must contain each token once,
 /// and each clerk's tokens in order.
-pub(super) fn append_all(service: &mut Service, clerks: usize, each: usize) -> Checked {
+pub(super) fn append_all(service: &mut Service, clerks: usize, appends_each: usize) -> Checked {
     let clerks: Vec<_> = (0..clerks).map(|_| service.clerk()).collect();
-    let token = |at: usize, turn: usize| format!("x {at} {turn} y");
-    for (at, &clerk) in clerks.iter().enumerate() {
-        service.begin(clerk, &[b"APPEND", b"k", token(at, 0).as_bytes()])?;
+    let token = |index: usize, turn: usize| format!("x {index} {turn} y");
+    for (index, &clerk) in clerks.iter().enumerate() {
+        service.begin(clerk, &[b"APPEND", b"k", token(index, 0).as_bytes()])?;
     }
     let mut turns = vec![0; clerks.len()];
     let end = service.cluster.now() + Duration::from_secs(120);
-    while turns.iter().any(|&turn| turn < each) {
+    while turns.iter().any(|&turn| turn < appends_each) {
         match service.next(end)? {
             Some(Event::Done(done)) => {
-                let at = clerks.iter().position(|&clerk| clerk == done.clerk).unwrap_or(0);
-                turns[at] += 1;
-                if turns[at] < each {
-                    let token = token(at, turns[at]);
+                let index = clerks.iter().position(|&clerk| clerk == done.clerk).unwrap_or(0);
+                turns[index] += 1;
+                if turns[index] < appends_each {
+                    let token = token(index, turns[index]);
                     service.begin(done.clerk, &[b"APPEND", b"k", token.as_bytes()])?;
                 }
             }
@@ -128,15 +126,15 @@ pub(super) fn append_all(service: &mut Service, clerks: usize, each: usize) -> C
     }
     let value = service.get(clerks[0], "k")?;
     let value = String::from_utf8_lossy(&value).into_owned();
-    demand_eq!(value.matches('x').count(), clerks.len() * each, "the number of tokens");
-    for at in 0..clerks.len() {
+    demand_eq!(value.matches('x').count(), clerks.len() * appends_each, "the number of tokens");
+    for index in 0..clerks.len() {
         let mut rest = value.as_str();
-        for turn in 0..each {
-            let token = token(at, turn);
-            let Some(found) = rest.find(&token) else {
+        for turn in 0..appends_each {
+            let token = token(index, turn);
+            let Some(offset) = rest.find(&token) else {
                 return fails(format!("{token:?} is not there, or not in its order: {value:?}"));
             };
-            rest = &rest[found + token.len()..];
+            rest = &rest[offset + token.len()..];
         }
     }
     Ok(())
@@ -157,14 +155,14 @@ fn thousand_appends(service: &mut Service) -> Checked {
     let clerk = service.clerk();
     service.get(clerk, "x")?;
     let mut value = String::new();
-    let begun = service.cluster.now();
-    for at in 0..1000 {
-        let token = format!("x 0 {at} y");
+    let start = service.cluster.now();
+    for index in 0..1000 {
+        let token = format!("x 0 {index} y");
         service.ask(clerk, &["APPEND", "x", &token])?;
         value.push_str(&token);
     }
-    let took = service.cluster.now().since(begun);
-    demand!(took <= Duration::from_micros(33_300) * 1000, "1,000 appends took {took:?}");
+    let elapsed = service.cluster.now().since(start);
+    demand!(elapsed <= Duration::from_micros(33_300) * 1000, "1,000 appends took {elapsed:?}");
     demand_eq!(service.get(clerk, "x")?, value.as_bytes(), "the value");
     Ok(())
 }
@@ -190,40 +188,41 @@ fn one_partition(seed: u64) -> Checked {
     service.cluster.network().partition(&[minority.to_vec(), majority.clone()]);
 
     // The majority makes progress.
-    let above = service.clerk_of(&majority);
-    service.ask(above, &["SET", "1", "14"])?;
-    demand_eq!(service.get(above, "1")?, b"14".as_slice(), "what the majority reads");
+    let majority_clerk = service.clerk_of(&majority);
+    service.ask(majority_clerk, &["SET", "1", "14"])?;
+    demand_eq!(service.get(majority_clerk, "1")?, b"14".as_slice(), "the majority's value");
 
     // The minority does not.
-    let below: Vec<_> = (0..2).map(|at| service.clerk_of(&minority[at..=at])).collect();
+    let minority_clerks: Vec<_> =
+        (0..2).map(|index| service.clerk_of(&minority[index..=index])).collect();
     let reader = service.clerk_of(&minority);
-    service.begin(below[0], &[b"SET", b"1", b"15"])?;
-    service.begin(below[1], &[b"APPEND", b"2", b"x"])?;
+    service.begin(minority_clerks[0], &[b"SET", b"1", b"15"])?;
+    service.begin(minority_clerks[1], &[b"APPEND", b"2", b"x"])?;
     service.begin(reader, &[b"GET", b"1"])?;
     service.run(Duration::from_secs(1))?;
-    demand_eq!(service.get(above, "1")?, b"14".as_slice(), "what the majority reads");
-    service.ask(above, &["SET", "1", "16"])?;
-    demand_eq!(service.get(above, "1")?, b"16".as_slice(), "what the majority reads");
+    demand_eq!(service.get(majority_clerk, "1")?, b"14".as_slice(), "the majority's value");
+    service.ask(majority_clerk, &["SET", "1", "16"])?;
+    demand_eq!(service.get(majority_clerk, "1")?, b"16".as_slice(), "the majority's value");
 
     // The pending requests complete once the partition heals.
     service.cluster.network().heal();
-    let mut left = 3;
+    let mut pending = 3;
     let end = service.cluster.now() + Duration::from_secs(3);
-    while left > 0 {
+    while pending > 0 {
         match service.next(end)? {
             Some(Event::Done(done)) => {
-                left -= 1;
+                pending -= 1;
                 if done.clerk == reader {
                     let read = [Reply::Bulk("15".into()), Reply::Bulk("16".into())];
                     demand!(read.contains(&done.reply), "the minority reads {:?}", done.reply);
                 }
             }
             Some(Event::Wake(_)) => {}
-            None => return fails(format!("{left} calls are not done 3 s after the heal")),
+            None => return fails(format!("{pending} calls are not done 3 s after the heal")),
         }
     }
-    demand_eq!(service.get(first, "1")?, b"15".as_slice(), "the value in the end");
-    demand_eq!(service.get(first, "2")?, b"x".as_slice(), "the value in the end");
+    demand_eq!(service.get(first, "1")?, b"15".as_slice(), "the final value");
+    demand_eq!(service.get(first, "2")?, b"x".as_slice(), "the final value");
     Ok(())
 }
 
@@ -232,11 +231,11 @@ fn snapshot_rpc(seed: u64) -> Checked {
     let clerk = service.clerk();
     service.ask(clerk, &["SET", "a", "A"])?;
     let leader = service.leader()?;
-    let [behind, other] = [1, 2].map(|steps| NodeId((leader.0 - 1 + steps) % 3 + 1));
-    service.cluster.network().partition(&[vec![leader, other], vec![behind]]);
+    let [lagging, other] = [1, 2].map(|steps| NodeId((leader.0 - 1 + steps) % 3 + 1));
+    service.cluster.network().partition(&[vec![leader, other], vec![lagging]]);
     let writer = service.clerk_of(&[leader, other]);
-    for at in 0..50 {
-        let key = at.to_string();
+    for index in 0..50 {
+        let key = index.to_string();
         service.ask(writer, &["SET", &key, &key])?;
     }
     service.run(Duration::from_secs(1))?;
@@ -244,19 +243,19 @@ fn snapshot_rpc(seed: u64) -> Checked {
     check_logs(&mut service)?;
 
     // Make the lagging node part of the quorum.
-    service.cluster.network().partition(&[vec![leader, behind], vec![other]]);
-    let writer = service.clerk_of(&[leader, behind]);
+    service.cluster.network().partition(&[vec![leader, lagging], vec![other]]);
+    let writer = service.clerk_of(&[leader, lagging]);
     service.ask(writer, &["SET", "c", "C"])?;
     service.ask(writer, &["SET", "d", "D"])?;
-    let reader = service.clerk_of(&[behind]);
+    let reader = service.clerk_of(&[lagging]);
     for (key, value) in [("a", "A"), ("b", "B"), ("1", "1"), ("49", "49"), ("c", "C")] {
-        demand_eq!(service.get(reader, key)?, value.as_bytes(), "what the one that lagged reads");
+        demand_eq!(service.get(reader, key)?, value.as_bytes(), "the lagging node's value");
     }
-    let (_, installed) = service.cluster.snapshots(behind);
-    demand!(installed > 0, "{behind} caught up without a snapshot");
+    let (_, installed) = service.cluster.snapshots(lagging);
+    demand!(installed > 0, "{lagging} caught up without a snapshot");
     service.cluster.network().heal();
     service.ask(clerk, &["SET", "e", "E"])?;
-    demand_eq!(service.get(clerk, "e")?, b"E".as_slice(), "the value in the end");
+    demand_eq!(service.get(clerk, "e")?, b"E".as_slice(), "the final value");
     Ok(())
 }
 

@@ -21,7 +21,7 @@ use crate::store_cluster::StoreConfig;
 /// The 2024 scenarios.
 pub(super) const SUITE: &[Lab] = &[
     lab("lab-kvsrv-basic", "1 client of one node, 15 s", |seed| Generic::new(1, 1).run(seed)),
-    lab("lab-kvsrv-concurrent", "5 clients on common keys", |seed| {
+    lab("lab-kvsrv-concurrent", "5 clients on shared keys", |seed| {
         Generic::new(5, 1).random_keys().run(seed)
     }),
     lab("lab-kvsrv-unreliable", "the same over an unreliable network", |seed| {
@@ -38,7 +38,11 @@ pub(super) const SUITE: &[Lab] = &[
 
 /// The 2025 scenarios, with versioned conditional puts.
 pub(super) const VERSIONED: &[Lab] = &[
-    lab("lab-kvsrv1-reliable-put", "versions: made, raised, refused, absent", reliable_put),
+    lab(
+        "lab-kvsrv1-reliable-put",
+        "versioned puts: create, update, conflict, absent key",
+        reliable_put,
+    ),
     lab(
         "lab-kvsrv1-put-concurrent",
         "10 clients on one key for 1 s: version = successes",
@@ -86,8 +90,8 @@ fn mem_get(seed: u64) -> Checked {
     let clerks = [service.clerk(), service.clerk()];
     let value = vec![b'x'; 10 * MIB];
     set(&mut service, clerks[0], "k", &value)?;
-    let held = live_bytes(&mut service)?;
-    demand!(held >= 10 << 20, "{held} bytes with a value of 10 MiB");
+    let live = live_bytes(&mut service)?;
+    demand!(live >= 10 << 20, "{live} bytes with a value of 10 MiB");
     for clerk in clerks {
         demand_eq!(service.get(clerk, "k")?.len(), value.len(), "the length that is read");
     }
@@ -109,7 +113,7 @@ fn mem_put(seed: u64) -> Checked {
 
 fn below_10_mib(service: &mut Service) -> Checked {
     let bytes = live_bytes(service)?;
-    demand!(bytes < 10 << 20, "{bytes} bytes are kept of a value that is gone");
+    demand!(bytes < 10 << 20, "{bytes} bytes are kept of an overwritten value");
     Ok(())
 }
 
@@ -117,14 +121,14 @@ fn below_10_mib(service: &mut Service) -> Checked {
 fn mem_append(seed: u64) -> Checked {
     let mut service = Service::new(large(), seed);
     let clerks = [service.clerk(), service.clerk()];
-    let part = vec![b'x'; 4 * MIB];
-    for (at, clerk) in clerks.into_iter().enumerate() {
-        service.begin(clerk, &[b"APPEND", b"k", &part])?;
-        let length = Reply::Integer(((at + 1) * part.len()) as i64);
+    let chunk = vec![b'x'; 4 * MIB];
+    for (index, clerk) in clerks.into_iter().enumerate() {
+        service.begin(clerk, &[b"APPEND", b"k", &chunk])?;
+        let length = Reply::Integer(((index + 1) * chunk.len()) as i64);
         demand_eq!(service.finish(clerk)?.reply, length, "the length");
     }
     let bytes = live_bytes(&mut service)?;
-    demand!(bytes <= 3 * part.len() as u64, "{bytes} bytes are kept");
+    demand!(bytes <= 3 * chunk.len() as u64, "{bytes} bytes are kept");
     Ok(())
 }
 
@@ -137,9 +141,9 @@ fn per_client(service: &mut Service, command: impl Fn(usize) -> Parsed) -> Resul
     service.ask_command(first, command(0))?;
     let before = live_bytes(service)?;
     for batch in 0..CLIENTS / AT_ONCE {
-        for at in 0..AT_ONCE {
+        for index in 0..AT_ONCE {
             let clerk = service.clerk();
-            service.begin_command(clerk, command(batch * AT_ONCE + at + 1));
+            service.begin_command(clerk, command(batch * AT_ONCE + index + 1));
         }
         let end = service.cluster.now() + Duration::from_secs(10);
         for _ in 0..AT_ONCE {
@@ -151,14 +155,14 @@ fn per_client(service: &mut Service, command: impl Fn(usize) -> Parsed) -> Resul
     let waiting =
         service.cluster.node_ids().into_iter().find_map(|node| service.cluster.status(node));
     let waiting = waiting.map(|status| (status.pending_writes, status.waiting_reads));
-    demand_eq!(waiting, Some((0, 0)), "what still waits");
+    demand_eq!(waiting, Some((0, 0)), "the number of pending requests");
     Ok(live_bytes(service)?.saturating_sub(before).div_ceil(CLIENTS as u64))
 }
 
 fn put_many(seed: u64) -> Checked {
     let mut service = Service::new(large(), seed);
-    let put = |at: usize| {
-        let words = ["SET".into(), at.to_string().into(), Bytes::new()];
+    let put = |index: usize| {
+        let words = ["SET".into(), index.to_string().into(), Bytes::new()];
         kontiki_kv::command::parse(&words, 0).unwrap_or(DbSize {}.into())
     };
     let per_client = per_client(&mut service, put)?;
@@ -170,7 +174,7 @@ fn put_many(seed: u64) -> Checked {
 
 fn get_many(seed: u64) -> Checked {
     let mut service = Service::new(large(), seed);
-    let get = |at: usize| Parsed::from(Get { key: at.to_string().into() });
+    let get = |index: usize| Parsed::from(Get { key: index.to_string().into() });
     let per_client = per_client(&mut service, get)?;
     demand!(per_client < 10, "{per_client} bytes for each client");
     Ok(())
@@ -179,10 +183,10 @@ fn get_many(seed: u64) -> Checked {
 fn many_appends(seed: u64) -> Checked {
     let mut service = Service::new(large(), seed);
     let clerk = service.clerk();
-    let part = "x".repeat(1000);
-    for at in 1..=1000 {
-        let reply = service.ask(clerk, &["APPEND", "k", &part])?;
-        demand_eq!(reply, Reply::Integer(at * 1000), "the length");
+    let chunk = "x".repeat(1000);
+    for index in 1..=1000 {
+        let reply = service.ask(clerk, &["APPEND", "k", &chunk])?;
+        demand_eq!(reply, Reply::Integer(index * 1000), "the length");
     }
     let bytes = live_bytes(&mut service)?;
     demand!(bytes < 3_000_000, "{bytes} bytes are kept");
@@ -204,9 +208,9 @@ pub(super) fn put_result(reply: &Reply) -> Result<Result<i64, i64>, Violation> {
         Reply::Array(items) => match items.as_slice() {
             [Reply::Integer(1), Reply::Integer(version)] => Ok(Ok(*version)),
             [Reply::Integer(0), Reply::Integer(version)] => Ok(Err(*version)),
-            _ => fails(format!("a put is answered by {items:?}")),
+            _ => fails(format!("a put returns {items:?}")),
         },
-        other => fails(format!("a put is answered by {other:?}")),
+        other => fails(format!("a put returns {other:?}")),
     }
 }
 
@@ -216,10 +220,10 @@ pub(super) fn get_result(reply: &Reply) -> Result<(Bytes, i64), Violation> {
         Reply::Array(items) => match items.as_slice() {
             [Reply::Bulk(value), Reply::Integer(version)] => Ok((value.clone(), *version)),
             [Reply::Nil, Reply::Integer(version)] => Ok((Bytes::new(), *version)),
-            _ => fails(format!("a get is answered by {items:?}")),
+            _ => fails(format!("a get returns {items:?}")),
         },
         Reply::Nil => Ok((Bytes::new(), 0)),
-        other => fails(format!("a get is answered by {other:?}")),
+        other => fails(format!("a get returns {other:?}")),
     }
 }
 
@@ -230,15 +234,15 @@ fn reliable_put(seed: u64) -> Checked {
         let reply = service.ask_command(clerk, put_if("k", value, version))?;
         put_result(&reply)
     };
-    demand_eq!(put("a", 1)?, Err(0), "a put of version 1 where nothing is");
+    demand_eq!(put("a", 1)?, Err(0), "a put of version 1 on an absent key");
     demand_eq!(put("a", 0)?, Ok(1), "a put that creates");
-    demand_eq!(put("b", 0)?, Err(1), "a put that creates what is there");
-    demand_eq!(put("b", 1)?, Ok(2), "a put of the version that is there");
+    demand_eq!(put("b", 0)?, Err(1), "a create of an existing key");
+    demand_eq!(put("b", 1)?, Ok(2), "a put of the current version");
     demand_eq!(put("c", 1)?, Err(2), "a put of an older version");
     let reply = service.ask_command(clerk, get_with_version("k"))?;
     demand_eq!(get_result(&reply)?, (Bytes::from("b"), 2), "value and version");
     let reply = service.ask_command(clerk, get_with_version("other"))?;
-    demand_eq!(get_result(&reply)?.1, 0, "the version of what is absent");
+    demand_eq!(get_result(&reply)?.1, 0, "the version of an absent key");
     Ok(())
 }
 
@@ -252,7 +256,7 @@ fn put_concurrent(service: &mut Service) -> Checked {
         service.begin_command(clerk, get_with_version("k"));
     }
     let (mut busy, mut successes, mut refused) = (clerks.len(), 0, 0);
-    let mut made = std::collections::BTreeMap::new();
+    let mut values_by_version = std::collections::BTreeMap::new();
     while busy > 0 {
         let limit = end + Duration::from_secs(30);
         let Some(Event::Done(done)) = service.next(limit)? else {
@@ -263,8 +267,8 @@ fn put_concurrent(service: &mut Service) -> Checked {
                 match put_result(&done.reply)? {
                     Ok(version) => {
                         successes += 1;
-                        let before = made.insert(version, value.clone());
-                        demand!(before.is_none(), "version {version} was made twice");
+                        let before = values_by_version.insert(version, value.clone());
+                        demand!(before.is_none(), "version {version} was created twice");
                     }
                     Err(_) => refused += 1,
                 }
@@ -272,10 +276,10 @@ fn put_concurrent(service: &mut Service) -> Checked {
             }
             _ => {
                 let (value, version) = get_result(&done.reply)?;
-                let written = made.get(&version);
+                let written = values_by_version.get(&version);
                 demand!(
                     written.is_none_or(|written| *written == value),
-                    "version {version} was made as {written:?} and is read as {value:?}"
+                    "version {version} was written as {written:?} and is read as {value:?}"
                 );
                 let value = format!("{} {}", done.at.0, successes + refused);
                 put_if("k", &value, version.unsigned_abs())
@@ -287,7 +291,7 @@ fn put_concurrent(service: &mut Service) -> Checked {
             busy -= 1;
         }
     }
-    demand!(refused > 0, "10 clients never met");
+    demand!(refused > 0, "10 clients never conflicted");
     let reply = service.ask_command(clerks[0], get_with_version("k"))?;
     demand_eq!(get_result(&reply)?.1, successes, "the version, by the number of successes");
     Ok(())
@@ -306,9 +310,9 @@ fn unreliable_net(seed: u64) -> Checked {
         recorder.note(&done);
         // The first put also opens the session, so its attempts do not count.
         retried += u64::from(version > 0 && done.attempts > 1);
-        demand_eq!(put_result(&done.reply)?, Ok(version as i64 + 1), "the version made");
+        demand_eq!(put_result(&done.reply)?, Ok(version as i64 + 1), "the new version");
     }
-    demand!(retried > 0, "nothing was lost, so nothing was tried");
+    demand!(retried > 0, "no message was lost, so no put was retried");
     let reply = service.ask_command(clerk, get_with_version("k"))?;
     demand_eq!(get_result(&reply)?, (Bytes::from("99"), 100), "value and version");
     Ok(())

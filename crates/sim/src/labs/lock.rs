@@ -17,9 +17,11 @@ use crate::invariants::Checked;
 
 /// The suite's scenarios.
 pub(super) const SUITE: &[Lab] = &[
-    lab("lab-lock-one-client-reliable", "1 client takes and gives back the lock for 2 s", |seed| {
-        run(1, false, seed)
-    }),
+    lab(
+        "lab-lock-one-client-reliable",
+        "1 client acquires and releases the lock for 2 s",
+        |seed| run(1, false, seed),
+    ),
     lab("lab-lock-many-clients-reliable", "10 clients for 2 s, and never two holders", |seed| {
         run(10, false, seed)
     }),
@@ -51,14 +53,14 @@ fn run(clients: usize, unreliable: bool, seed: u64) -> Checked {
     let clerks: Vec<Clerk> = (0..clients).map(|_| service.clerk()).collect();
     let mut states = vec![Client::Pauses; clients];
     let mut holder = None;
-    let mut taken = 0;
+    let mut acquisitions = 0;
     let end = service.cluster.now() + Duration::from_secs(2);
-    for at in 0..clients {
-        service.wake(Duration::ZERO, at as u64);
+    for index in 0..clients {
+        service.wake(Duration::ZERO, index as u64);
     }
     loop {
-        let is_over = service.cluster.now() >= end;
-        if is_over && states.iter().all(|&state| state == Client::Pauses) {
+        let is_finished = service.cluster.now() >= end;
+        if is_finished && states.iter().all(|&state| state == Client::Pauses) {
             break;
         }
         let limit = end + Duration::from_secs(30);
@@ -66,61 +68,63 @@ fn run(clients: usize, unreliable: bool, seed: u64) -> Checked {
             return fails(format!("{states:?} 30 s after the end"));
         };
         match event {
-            Event::Wake(at) => {
-                let at = at as usize;
-                states[at] = match states[at] {
-                    Client::Pauses if is_over => Client::Pauses,
+            Event::Wake(index) => {
+                let index = index as usize;
+                states[index] = match states[index] {
+                    Client::Pauses if is_finished => Client::Pauses,
                     Client::Pauses => {
-                        let token = format!("client-{at}");
+                        let token = format!("client-{index}");
                         let words = ["SET", LOCK, &token, "NX", "PX", "30000"];
-                        service.begin(clerks[at], &words.map(str::as_bytes))?;
+                        service.begin(clerks[index], &words.map(str::as_bytes))?;
                         Client::Acquires
                     }
                     Client::Holds(version) => {
                         holder = None;
-                        service.begin_command(clerks[at], release(version));
+                        service.begin_command(clerks[index], release(version));
                         Client::Releases
                     }
-                    state => return fails(format!("client {at} wakes up as it {state:?}")),
+                    state => return fails(format!("client {index} wakes up in state {state:?}")),
                 };
             }
             Event::Done(done) => {
-                let at = clerks.iter().position(|&clerk| clerk == done.clerk).unwrap_or(0);
-                states[at] = match states[at] {
+                let index = clerks.iter().position(|&clerk| clerk == done.clerk).unwrap_or(0);
+                states[index] = match states[index] {
                     Client::Acquires if done.reply == Reply::Ok => {
                         // The client holds the lock from the time of the reply.
-                        demand!(holder.is_none(), "{holder:?} and {at} both hold the lock");
-                        holder = Some(at);
-                        taken += 1;
+                        demand!(holder.is_none(), "{holder:?} and {index} both hold the lock");
+                        holder = Some(index);
+                        acquisitions += 1;
                         let key = Bytes::from_static(LOCK.as_bytes());
                         let read = Parsed::Read(Read::GetWithVersion { key });
-                        service.begin_command(clerks[at], read);
+                        service.begin_command(clerks[index], read);
                         Client::LooksAtVersion
                     }
                     Client::Acquires => {
-                        pause(&mut service, at);
+                        pause(&mut service, index);
                         Client::Pauses
                     }
                     Client::LooksAtVersion => {
-                        let version = version_of(&done, at)?;
-                        pause(&mut service, at);
+                        let version = version_of(&done, index)?;
+                        pause(&mut service, index);
                         Client::Holds(version)
                     }
                     Client::Releases => {
                         demand!(
                             matches!(done.reply, Reply::Array(_)),
-                            "client {at} held the lock, and its release gives {:?}",
+                            "client {index} held the lock, and its release gives {:?}",
                             done.reply
                         );
-                        pause(&mut service, at);
+                        pause(&mut service, index);
                         Client::Pauses
                     }
-                    state => return fails(format!("client {at} is answered as it {state:?}")),
+                    state => {
+                        return fails(format!("client {index} gets a reply in state {state:?}"));
+                    }
                 };
             }
         }
     }
-    demand!(taken >= 3, "the lock was taken {taken} times only");
+    demand!(acquisitions >= 3, "the lock was taken {acquisitions} times only");
     Ok(())
 }
 
@@ -131,17 +135,17 @@ fn release(version: u64) -> Parsed {
 }
 
 /// Returns the lock key's version, checking that the key holds the client's own token.
-fn version_of(done: &Done, at: usize) -> Result<u64, crate::invariants::Violation> {
+fn version_of(done: &Done, index: usize) -> Result<u64, crate::invariants::Violation> {
     if let Reply::Array(items) = &done.reply
         && let [Reply::Bulk(token), Reply::Integer(version)] = items.as_slice()
-        && *token == format!("client-{at}").as_bytes()
+        && *token == format!("client-{index}").as_bytes()
     {
         return Ok(version.unsigned_abs());
     }
-    fails(format!("client {at} holds the lock and reads {:?}", done.reply))
+    fails(format!("client {index} holds the lock and reads {:?}", done.reply))
 }
 
-fn pause(service: &mut Service, at: usize) {
+fn pause(service: &mut Service, index: usize) {
     let time = service.cluster.random().between(1, 10);
-    service.wake(Duration::from_millis(time), at as u64);
+    service.wake(Duration::from_millis(time), index as u64);
 }

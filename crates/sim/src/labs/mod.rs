@@ -18,7 +18,7 @@ macro_rules! demand_eq {
     ($found:expr, $right:expr, $what:literal) => {
         match (&$found, &$right) {
             (found, right) if found != right => {
-                return $crate::labs::fails(format!("{} is {found:?} and not {right:?}", $what));
+                return $crate::labs::fails(format!("{} is {found:?}, expected {right:?}", $what));
             }
             _ => {}
         }
@@ -77,11 +77,11 @@ const fn all() -> [Lab; count()] {
     let mut all = [SUITES[0][0]; count()];
     let (mut suite, mut to) = (0, 0);
     while suite < SUITES.len() {
-        let mut at = 0;
-        while at < SUITES[suite].len() {
-            all[to] = SUITES[suite][at];
+        let mut index = 0;
+        while index < SUITES[suite].len() {
+            all[to] = SUITES[suite][index];
             to += 1;
-            at += 1;
+            index += 1;
         }
         suite += 1;
     }
@@ -94,8 +94,8 @@ pub fn find(name: &str) -> Option<&'static Lab> {
 }
 
 /// Returns a violation for a failed scenario assertion.
-fn fails<T>(seen: String) -> Result<T, Violation> {
-    Err(Violation::new("What the scenario demands", seen))
+fn fails<T>(message: String) -> Result<T, Violation> {
+    Err(Violation::new("The scenario's assertion", message))
 }
 
 const fn lab(

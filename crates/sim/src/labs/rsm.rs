@@ -12,12 +12,12 @@ use kontiki_types::NodeId;
 use super::store::{Clerk, Event, SMALL_LOG, Service, compacting, config};
 use super::{Lab, fails, lab};
 use crate::invariants::{Checked, Violation};
-use crate::store_cluster::{Call, ClientId, Ended};
+use crate::store_cluster::{Call, ClientId, CompletedCall};
 
 /// The suite's scenarios.
 pub(super) const SUITE: &[Lab] = &[
     lab("lab-rsm-basic", "10 increments, and the counter is right on all 3 nodes", basic),
-    lab("lab-rsm-concurrent", "50 increments at once, each with a result of its own", concurrent),
+    lab("lab-rsm-concurrent", "50 increments at once, each with a distinct result", concurrent),
     lab(
         "lab-rsm-leader-failure",
         "an increment without the leader; all agree later",
@@ -25,14 +25,15 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-rsm-leader-partition",
-        "100 submits at a cut leader wait 1 s, fail within 1 s of the heal, and did nothing",
+        "100 submits at a partitioned leader block, then fail without effect within 1 s of the \
+         heal",
         leader_partition,
     ),
     lab("lab-rsm-restart-replay", "100 increments, all restart, the next is 101", restart_replay),
-    lab("lab-rsm-shutdown", "100 submits under way all end within 11 s of the shutdown", shutdown),
+    lab("lab-rsm-shutdown", "100 submits in flight all end within 11 s of the shutdown", shutdown),
     lab(
         "lab-rsm-restart-submit",
-        "submits under way at a restart are not mixed up with new ones",
+        "submits in flight at a restart are not mixed up with new ones",
         restart_submit,
     ),
     lab("lab-rsm-snapshot", "100 increments: log and snapshot at most 2,000 bytes", snapshot),
@@ -41,7 +42,7 @@ pub(super) const SUITE: &[Lab] = &[
 fn increment(service: &mut Service, clerk: Clerk) -> Result<i64, Violation> {
     match service.ask(clerk, &["INCR", "n"])? {
         Reply::Integer(value) => Ok(value),
-        other => fails(format!("INCR is answered by {other:?}")),
+        other => fails(format!("INCR returns {other:?}")),
     }
 }
 
@@ -54,19 +55,19 @@ fn check_all(service: &mut Service, value: i64) -> Checked {
     }
     let end = service.cluster.now() + Duration::from_secs(5);
     let nodes = service.cluster.node_ids();
-    let level = service.cluster.run_until(end, |cluster| {
+    let converged = service.cluster.run_until(end, |cluster| {
         let states: Vec<_> = nodes.iter().map(|&node| cluster.state_hash(node)).collect();
         states.windows(2).all(|pair| pair[0].is_some() && pair[0] == pair[1])
     })?;
-    demand!(level, "the nodes do not come to the same state");
+    demand!(converged, "the nodes do not converge");
     Ok(())
 }
 
 fn basic(seed: u64) -> Checked {
     let mut service = Service::new(config(3), seed);
     let clerk = service.clerk();
-    for at in 1..=10 {
-        demand_eq!(increment(&mut service, clerk)?, at, "the result");
+    for index in 1..=10 {
+        demand_eq!(increment(&mut service, clerk)?, index, "the result");
     }
     check_all(&mut service, 10)
 }
@@ -91,8 +92,8 @@ fn concurrent(seed: u64) -> Checked {
     check_all(&mut service, 50)
 }
 
-fn others(service: &Service, than: NodeId) -> Vec<NodeId> {
-    service.cluster.node_ids().into_iter().filter(|&node| node != than).collect()
+fn others(service: &Service, except: NodeId) -> Vec<NodeId> {
+    service.cluster.node_ids().into_iter().filter(|&node| node != except).collect()
 }
 
 fn leader_failure(seed: u64) -> Checked {
@@ -118,16 +119,20 @@ fn call_all(service: &mut Service, clients: &[ClientId], call: &Call) -> Checked
 }
 
 /// Waits until `count` calls have completed.
-fn ends(service: &mut Service, count: usize, within: Duration) -> Result<Vec<Ended>, Violation> {
+fn ends(
+    service: &mut Service,
+    count: usize,
+    within: Duration,
+) -> Result<Vec<CompletedCall>, Violation> {
     let end = service.cluster.now() + within;
-    let mut ended = service.take_ended();
-    while ended.len() < count {
+    let mut completed = service.take_ended();
+    while completed.len() < count {
         let slice = Duration::from_millis(10);
         service.run(slice)?;
-        ended.append(&mut service.take_ended());
-        demand!(service.cluster.now() <= end, "{} of {count} end in {within:?}", ended.len());
+        completed.append(&mut service.take_ended());
+        demand!(service.cluster.now() <= end, "{} of {count} end in {within:?}", completed.len());
     }
-    Ok(ended)
+    Ok(completed)
 }
 
 /// Submits commands at a partitioned leader. Each is an `EXEC` that watches the counter, because a
@@ -152,10 +157,10 @@ fn leader_partition(seed: u64) -> Checked {
     service.turn_to(clerk, &others);
     demand_eq!(increment(&mut service, clerk)?, 11, "the result at the majority");
     service.cluster.network().heal();
-    for ended in ends(&mut service, 100, Duration::from_secs(1))? {
+    for completed in ends(&mut service, 100, Duration::from_secs(1))? {
         demand!(
-            matches!(ended.reply(), Some(Redis::Null | Redis::Error(_))),
-            "a submit without a majority is answered by {ended:?}"
+            matches!(completed.reply(), Some(Redis::Null | Redis::Error(_))),
+            "a submit without a majority returns {completed:?}"
         );
     }
     demand_eq!(increment(&mut service, clerk)?, 12, "the result after the heal");
@@ -179,19 +184,20 @@ fn restart_replay(seed: u64) -> Checked {
 fn shutdown(seed: u64) -> Checked {
     let mut service = Service::new(config(3), seed);
     let leader = service.leader()?;
-    let clients: Vec<_> = (0..100).map(|at| service.cluster.client(NodeId(at % 3 + 1))).collect();
+    let clients: Vec<_> =
+        (0..100).map(|index| service.cluster.client(NodeId(index % 3 + 1))).collect();
     call_all(&mut service, &clients, &Call::new(&["INCR", "n"]))?;
     let pause = service.cluster.random().time(Duration::ZERO, Duration::from_micros(1500));
     service.run(pause)?;
-    let stays = NodeId(leader.0 % 3 + 1);
-    for node in others(&service, stays) {
+    let survivor = NodeId(leader.0 % 3 + 1);
+    for node in others(&service, survivor) {
         service.crash(node);
     }
-    let ended = ends(&mut service, 100, Duration::from_secs(11))?;
+    let completed = ends(&mut service, 100, Duration::from_secs(11))?;
     let acknowledged =
-        ended.iter().filter(|ended| matches!(ended.reply(), Some(Redis::Integer(_))));
+        completed.iter().filter(|completed| matches!(completed.reply(), Some(Redis::Integer(_))));
     let acknowledged = acknowledged.count() as i64;
-    let unknown = ended.iter().filter(|ended| ended.is_unknown()).count() as i64;
+    let unknown = completed.iter().filter(|completed| completed.is_unknown()).count() as i64;
     service.start_all()?;
     let clerk = service.clerk();
     let next = increment(&mut service, clerk)?;
@@ -208,24 +214,25 @@ fn restart_submit(seed: u64) -> Checked {
     for _ in 0..100 {
         increment(&mut service, clerk)?;
     }
-    let clients: Vec<_> = (0..100).map(|at| service.cluster.client(NodeId(at % 3 + 1))).collect();
+    let clients: Vec<_> =
+        (0..100).map(|index| service.cluster.client(NodeId(index % 3 + 1))).collect();
     call_all(&mut service, &clients, &Call::new(&["INCR", "n"]))?;
     let pause = service.cluster.random().time(Duration::ZERO, Duration::from_micros(1500));
     service.run(pause)?;
     for node in service.cluster.node_ids() {
         service.cluster.crash(node, Crash::LoseAll);
     }
-    let ended = ends(&mut service, 100, Duration::from_secs(11))?;
+    let completed = ends(&mut service, 100, Duration::from_secs(11))?;
     service.start_all()?;
     service.leader()?;
     // Submit again at the same nodes. No request may get the result of an earlier one.
     call_all(&mut service, &clients, &Call::new(&["INCR", "n"]))?;
-    let again = ends(&mut service, 100, Duration::from_secs(11))?;
+    let resubmitted = ends(&mut service, 100, Duration::from_secs(11))?;
     let mut results = BTreeSet::new();
-    let acknowledged = ended.iter().filter(|ended| ended.whole);
-    for ended in acknowledged.chain(&again) {
-        let Some(Redis::Integer(value)) = ended.reply() else {
-            return fails(format!("INCR is answered by {ended:?}"));
+    let acknowledged = completed.iter().filter(|completed| completed.whole);
+    for completed in acknowledged.chain(&resubmitted) {
+        let Some(Redis::Integer(value)) = completed.reply() else {
+            return fails(format!("INCR returns {completed:?}"));
         };
         demand!(results.insert(*value), "{value} is the result of two submits");
     }

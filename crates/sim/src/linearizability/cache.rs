@@ -16,16 +16,16 @@ impl Bits {
         Self(vec![0; count.div_ceil(64)])
     }
 
-    pub(super) fn set(&mut self, at: usize) {
-        self.0[at / 64] |= 1 << (at % 64);
+    pub(super) fn set(&mut self, index: usize) {
+        self.0[index / 64] |= 1 << (index % 64);
     }
 
-    pub(super) fn clear(&mut self, at: usize) {
-        self.0[at / 64] &= !(1 << (at % 64));
+    pub(super) fn clear(&mut self, index: usize) {
+        self.0[index / 64] &= !(1 << (index % 64));
     }
 
-    pub(super) fn has(&self, at: usize) -> bool {
-        self.0[at / 64] & (1 << (at % 64)) != 0
+    pub(super) fn has(&self, index: usize) -> bool {
+        self.0[index / 64] & (1 << (index % 64)) != 0
     }
 
     fn is_within(&self, other: &[u64]) -> bool {

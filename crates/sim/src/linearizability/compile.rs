@@ -56,7 +56,7 @@ pub(super) fn commands(operation: &Operation) -> Result<Vec<Command>, String> {
             command(words).ok_or_else(|| {
                 let words: Vec<_> =
                     words.iter().map(|word| String::from_utf8_lossy(word)).collect();
-                format!("the model does not know {:?}", words.join(" "))
+                format!("the model does not support {:?}", words.join(" "))
             })
         })
         .collect()
@@ -66,43 +66,43 @@ fn command(words: &[Bytes]) -> Option<Command> {
     let (name, arguments) = words.split_first()?;
     let name = name.to_ascii_uppercase();
     let key = arguments.first()?.clone();
-    let one = |step: Step| Some(Command { steps: vec![(key.clone(), step)], shape: Shape::One });
+    let single = |step: Step| Some(Command { steps: vec![(key.clone(), step)], shape: Shape::One });
     let many = |step: Step, shape: Shape| {
         let steps = arguments.iter().map(|key| (key.clone(), step.clone())).collect();
         Some(Command { steps, shape })
     };
     match (&name[..], &arguments[1..]) {
-        (b"GET", []) => one(Step::Get),
-        (b"STRLEN", []) => one(Step::Length),
-        (b"TTL" | b"PTTL", []) => one(Step::TimeLeft),
+        (b"GET", []) => single(Step::Get),
+        (b"STRLEN", []) => single(Step::Length),
+        (b"TTL" | b"PTTL", []) => single(Step::TimeLeft),
         (b"MGET", _) => many(Step::Get, Shape::Each),
         (b"EXISTS", _) => many(Step::Exists, Shape::Sum),
         (b"DEL" | b"UNLINK", _) => many(Step::Delete, Shape::Sum),
-        (b"SET", [value, options @ ..]) => one(set(value, options)?),
-        (b"SETNX", [value]) => one(plain(value, SetCondition::IfAbsent, true)),
-        (b"SETEX", [time, value]) => one(expiring(value, seconds(time)?)),
-        (b"PSETEX", [time, value]) => one(expiring(value, millis(time)?)),
-        (b"GETSET", [value]) => one(set(value, &[Bytes::from_static(b"GET")])?),
+        (b"SET", [value, options @ ..]) => single(set(value, options)?),
+        (b"SETNX", [value]) => single(plain(value, SetCondition::IfAbsent, true)),
+        (b"SETEX", [time, value]) => single(expiring(value, seconds(time)?)),
+        (b"PSETEX", [time, value]) => single(expiring(value, millis(time)?)),
+        (b"GETSET", [value]) => single(set(value, &[Bytes::from_static(b"GET")])?),
         (b"MSET", [_, ..]) if arguments.len().is_multiple_of(2) => {
             let pairs = arguments.chunks(2);
             let steps =
                 pairs.map(|pair| (pair[0].clone(), plain(&pair[1], SetCondition::Always, false)));
             Some(Command { steps: steps.collect(), shape: Shape::Fine })
         }
-        (b"GETDEL", []) => one(Step::Take),
-        (b"INCR", []) => one(Step::Add(1)),
-        (b"DECR", []) => one(Step::Add(-1)),
-        (b"INCRBY", [by]) => one(Step::Add(number(by)?)),
-        (b"DECRBY", [by]) => one(Step::Add(number(by)?.checked_neg()?)),
-        (b"APPEND", [bytes]) => one(Step::Append(bytes.clone())),
-        (b"PERSIST", []) => one(Step::Persist),
-        (b"EXPIRE", [time]) => one(Step::Expire(seconds(time)?)),
-        (b"PEXPIRE", [time]) => one(Step::Expire(millis(time)?)),
-        (b"GETEX", []) => one(Step::GetAndExpire(Expiry::Keep)),
+        (b"GETDEL", []) => single(Step::Take),
+        (b"INCR", []) => single(Step::Add(1)),
+        (b"DECR", []) => single(Step::Add(-1)),
+        (b"INCRBY", [by]) => single(Step::Add(number(by)?)),
+        (b"DECRBY", [by]) => single(Step::Add(number(by)?.checked_neg()?)),
+        (b"APPEND", [bytes]) => single(Step::Append(bytes.clone())),
+        (b"PERSIST", []) => single(Step::Persist),
+        (b"EXPIRE", [time]) => single(Step::Expire(seconds(time)?)),
+        (b"PEXPIRE", [time]) => single(Step::Expire(millis(time)?)),
+        (b"GETEX", []) => single(Step::GetAndExpire(Expiry::Keep)),
         (b"GETEX", [option]) if option.eq_ignore_ascii_case(b"PERSIST") => {
-            one(Step::GetAndExpire(Expiry::Clear))
+            single(Step::GetAndExpire(Expiry::Clear))
         }
-        (b"GETEX", [unit, time]) => one(Step::GetAndExpire(after(unit, time)?)),
+        (b"GETEX", [unit, time]) => single(Step::GetAndExpire(after(unit, time)?)),
         _ => None,
     }
 }
@@ -184,7 +184,11 @@ pub(super) fn answered(
             // `EXEC` aborted because a watched key changed.
             (_, Reply::Null) => Err(Refused),
             (_, Reply::Array(replies)) if replies.len() == commands.len() => Ok(Some(
-                commands.iter().zip(replies).map(|(of, reply)| answer(of, reply)).collect(),
+                commands
+                    .iter()
+                    .zip(replies)
+                    .map(|(compiled, reply)| answer(compiled, reply))
+                    .collect(),
             )),
             (_, _) => Ok(Some(vec![Answered::Absurd; commands.len()])),
         },
@@ -214,12 +218,12 @@ fn answer(command: &Command, reply: &Reply) -> Answered {
             _ => Answered::Absurd,
         },
         (Shape::Each, Reply::Array(items)) if items.len() == command.steps.len() => {
-            let each = items.iter().map(|item| match item {
+            let answers = items.iter().map(|item| match item {
                 Reply::Null => Some(Answer::Nil),
                 Reply::Bulk(value) => Some(Answer::Value(Value::new(value))),
                 _ => None,
             });
-            each.collect::<Option<_>>().map_or(Answered::Absurd, Answered::Each)
+            answers.collect::<Option<_>>().map_or(Answered::Absurd, Answered::Each)
         }
         _ => Answered::Absurd,
     }

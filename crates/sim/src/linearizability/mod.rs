@@ -14,11 +14,11 @@
 //! There are three verdicts. An exhausted budget is inconclusive, and never counts as success: see
 //! [`Verdict::NoVerdict`].
 
+mod cache;
 mod compile;
 mod model;
 mod problem;
 mod search;
-mod cache;
 mod value;
 
 use std::collections::BTreeMap;
@@ -143,18 +143,18 @@ pub fn check(history: &History, budget: &Budget) -> Verdict {
         Err(no_verdict) => return Verdict::NoVerdict(no_verdict),
     };
     let mut effort = Effort::default();
-    let mut open = None;
+    let mut inconclusive = None;
     for group in groups {
-        let (problem, found, steps) = solve(&group, u64::MAX, history, budget);
+        let (problem, result, steps) = solve(&group, u64::MAX, history, budget);
         effort.groups += 1;
         effort.largest = effort.largest.max(problem.required.len() as u64);
         effort.steps += steps;
-        match found {
+        match result {
             SearchResult::Order(_) => {}
             SearchResult::NoOrder => return Verdict::Violation(explain(&group, history, budget)),
             // Keep going: a violation in another partition takes precedence.
             SearchResult::Open(ordered) => {
-                open.get_or_insert(NoVerdict::OutOfBudget {
+                inconclusive.get_or_insert(NoVerdict::OutOfBudget {
                     keys: problem.keys,
                     operations: problem.required.len(),
                     ordered,
@@ -162,7 +162,7 @@ pub fn check(history: &History, budget: &Budget) -> Verdict {
             }
         }
     }
-    match open {
+    match inconclusive {
         None => Verdict::Linearizable(effort),
         Some(no_verdict) => Verdict::NoVerdict(no_verdict),
     }
@@ -184,14 +184,14 @@ fn search(
     budget: &Budget,
 ) -> (Problem, SearchResult, u64) {
     problem.look_ahead(history);
-    let (found, steps) = search::search(&problem, budget);
-    (problem, found, steps)
+    let (result, steps) = search::search(&problem, budget);
+    (problem, result, steps)
 }
 
 /// Builds a counterexample for a non-linearizable partition, by finding the first reply that cannot
 /// be explained.
 fn explain(group: &[Compiled<'_>], history: &History, budget: &Budget) -> Violation {
-    let returns = group.iter().filter_map(|of| of.operation.returned());
+    let returns = group.iter().filter_map(|compiled| compiled.operation.returned());
     let mut returns: Vec<u64> = returns.collect();
     returns.sort_unstable();
     returns.dedup();
@@ -208,15 +208,15 @@ fn explain(group: &[Compiled<'_>], history: &History, budget: &Budget) -> Violat
     let until = returns.get(bad).copied().unwrap_or(u64::MAX);
     // Linearize the prefix without its last replies, to show the state that they contradict.
     let problem = Problem::new(group, until, until.saturating_sub(1), &budget.clocks);
-    let (problem, found, _) = search(problem, history, budget);
-    let Order { operations: order, states } = match found {
+    let (problem, result, _) = search(problem, history, budget);
+    let Order { operations: order, states } = match result {
         SearchResult::Order(order) => order,
         SearchResult::NoOrder | SearchResult::Open(_) => Order::default(),
     };
-    let called = group.iter().filter(|of| of.operation.call <= until);
-    let operations = called.map(|of| of.index).collect();
-    let last = group.iter().filter(|of| of.operation.returned() == Some(until));
-    let stuck = last.map(|of| of.index).collect();
+    let called = group.iter().filter(|compiled| compiled.operation.call <= until);
+    let operations = called.map(|compiled| compiled.index).collect();
+    let last = group.iter().filter(|compiled| compiled.operation.returned() == Some(until));
+    let stuck = last.map(|compiled| compiled.index).collect();
     Violation { keys: problem.keys, operations, until, order, states, stuck }
 }
 
@@ -264,9 +264,9 @@ impl UnionFind {
         key
     }
 
-    fn union(&mut self, one: usize, other: usize) {
-        let (one, other) = (self.root(one), self.root(other));
-        self.0[one.max(other)] = one.min(other);
+    fn union(&mut self, a: usize, b: usize) {
+        let (a, b) = (self.root(a), self.root(b));
+        self.0[a.max(b)] = a.min(b);
     }
 }
 
@@ -275,8 +275,8 @@ impl fmt::Display for Violation {
         let keys: Vec<_> = self.keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
         write!(
             f,
-            "{}: {} of {} operations have an order, with which the answer to operation {:?} does not \
-             agree",
+            "{}: {} of {} operations are linearizable, but the reply to operation {:?} \
+             contradicts them",
             keys.join(", "),
             self.order.len(),
             self.operations.len(),
@@ -291,7 +291,11 @@ impl fmt::Display for NoVerdict {
             Self::OutOfBudget { keys, operations, ordered } => {
                 let keys: Vec<_> = keys.iter().map(|key| String::from_utf8_lossy(key)).collect();
                 let keys = keys.join(", ");
-                write!(f, "{keys}: the budget was used up with {ordered} of {operations} in order")
+                write!(
+                    f,
+                    "{keys}: the search budget ran out after ordering {ordered} of {operations} \
+                     operations"
+                )
             }
             Self::UnknownCommand { operation, what } => write!(f, "operation {operation}: {what}"),
         }

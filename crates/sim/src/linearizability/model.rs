@@ -116,7 +116,7 @@ impl Step {
         expires: impl Fn(Duration) -> ExpiryBounds,
     ) -> (Cell, Answer) {
         let value_of = |cell: Cell| cell.map_or(Answer::Nil, |live| Answer::Value(live.value));
-        let count = |truth: bool| Answer::Integer(i64::from(truth));
+        let count = |flag: bool| Answer::Integer(i64::from(flag));
         match self {
             Self::Get => (cell, value_of(cell)),
             Self::Length => (cell, integer(cell.map_or(0, |live| live.value.length()))),
@@ -162,8 +162,8 @@ impl Step {
                 (Some(Live { value, ..before }), integer(value.length()))
             }
             Self::Persist => {
-                let mortal = cell.is_some_and(|live| live.expires.is_some());
-                (cell.map(|live| Live { expires: None, ..live }), count(mortal))
+                let had_ttl = cell.is_some_and(|live| live.expires.is_some());
+                (cell.map(|live| Live { expires: None, ..live }), count(had_ttl))
             }
             Self::Expire(expiry) => {
                 (cell.and_then(|live| aged(live, *expiry, expires)), count(cell.is_some()))

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use kontiki_resp::Reply;
 
 use super::Clocks;
+use super::cache::Fold;
 use super::compile::{Answered, Command, Keys, Shape};
 use super::model::{Answer, Cell, Expiry, ExpiryBounds, SetCondition, Step};
-use super::cache::Fold;
 use super::value::Value;
 use crate::history::{History, Operation, Outcome, Request};
 
@@ -78,18 +78,20 @@ pub(super) struct Compiled<'a> {
 }
 
 impl Problem {
-    /// Builds the problem from the operations invoked by time `called`. Replies after time
-    /// `answered` are treated as unknown.
+    /// Builds the problem from the operations invoked by time `called_until`. Replies after time
+    /// `answered_until` are treated as unknown.
     pub(super) fn new(
         operations: &[Compiled<'_>],
-        called: u64,
-        answered: u64,
+        called_until: u64,
+        answered_until: u64,
         clocks: &Clocks,
     ) -> Self {
         let mut keys = Keys::default();
         let (mut required, mut optional) = (Vec::new(), Vec::new());
-        for compiled in operations.iter().filter(|of| of.operation.call <= called) {
-            let op = Op::new(compiled, answered, &mut keys);
+        for compiled in
+            operations.iter().filter(|compiled_op| compiled_op.operation.call <= called_until)
+        {
+            let op = Op::new(compiled, answered_until, &mut keys);
             if op.answers.is_some() {
                 required.push(op);
             } else if !op.only_reads {
@@ -98,10 +100,10 @@ impl Problem {
         }
         required.sort_unstable_by_key(|op| (op.call, op.index));
         optional.sort_unstable_by_key(|op| (op.call, op.index));
-        for at in 1..optional.len() {
+        for index in 1..optional.len() {
             let twin =
-                (0..at).rev().find(|&earlier| optional[earlier].is_equivalent(&optional[at]));
-            optional[at].earlier_twin = twin;
+                (0..index).rev().find(|&earlier| optional[earlier].is_equivalent(&optional[index]));
+            optional[index].earlier_twin = twin;
         }
         let has_latest = clocks.behind.is_some()
             && required.iter().chain(&optional).any(|op| op.steps().any(|step| step.1.sets_ttl()));
@@ -127,15 +129,16 @@ impl Problem {
             if self.all_steps(key, Step::only_appends) {
                 let read = self.required.iter().flat_map(|op| op.values_of(key, history));
                 self.grows_to[key] = read.max_by_key(|value| value.len());
-                let found = self.required.iter().enumerate();
-                let found = found.filter_map(|(at, op)| Some((op.length_found(key)?, at)));
-                self.found_at[key] = found.collect();
+                let lengths = self.required.iter().enumerate();
+                let lengths =
+                    lengths.filter_map(|(index, op)| Some((op.length_found(key)?, index)));
+                self.found_at[key] = lengths.collect();
                 self.found_at[key].sort_unstable();
             }
         }
         for (key, found_at) in self.found_at.iter().enumerate() {
-            for (place, &(_, at)) in found_at.iter().enumerate() {
-                self.required[at].places_found_at.push((key, place));
+            for (position, &(_, index)) in found_at.iter().enumerate() {
+                self.required[index].places_found_at.push((key, position));
             }
         }
         // Number the values of traceable keys, and mark the blind writes.
@@ -145,7 +148,7 @@ impl Problem {
                 || self.all_steps(key, Step::only_adds_up)
         };
         let traceable: Vec<bool> = (0..self.keys.len()).map(traceable).collect();
-        let blindly: Vec<bool> =
+        let is_blind: Vec<bool> =
             (0..self.keys.len()).map(|key| self.all_steps(key, Step::sets_blindly)).collect();
         for op in self.required.iter_mut().chain(&mut self.optional) {
             op.number_values(&traceable, &mut self.values);
@@ -154,7 +157,7 @@ impl Problem {
                 step.sets_without_ttl()
                     && (op.answers.is_none() || !matches!(step, Step::Set { get: true, .. }))
             };
-            let only_sets = steps.all(|(key, step)| blindly[*key] && is_silent(step));
+            let only_sets = steps.all(|(key, step)| is_blind[*key] && is_silent(step));
             drop(steps);
             op.only_sets = only_sets;
         }
@@ -164,26 +167,26 @@ impl Problem {
     /// Builds `ends_at` and `read_at`.
     fn look_ahead_for_ends(&mut self) {
         self.read_at = vec![Vec::new(); self.values.len()];
-        for (at, op) in self.required.iter().enumerate() {
-            op.reads.iter().for_each(|&value| self.read_at[value].push((op.call, at)));
+        for (index, op) in self.required.iter().enumerate() {
+            op.reads.iter().for_each(|&value| self.read_at[value].push((op.call, index)));
             for &key in &op.touched {
-                if op.steps().any(|(of, step)| *of == key && step.overwrites()) {
-                    self.ends_at[key].push((op.returned, at));
+                if op.steps().any(|(step_key, step)| *step_key == key && step.overwrites()) {
+                    self.ends_at[key].push((op.returned, index));
                 }
             }
         }
         self.read_at.iter_mut().for_each(|list| list.sort_unstable_by(|a, b| b.cmp(a)));
         for (key, list) in self.ends_at.iter_mut().enumerate() {
             list.sort_unstable();
-            for (place, &(_, at)) in list.iter().enumerate() {
-                self.required[at].places_ends_at.push((key, place));
+            for (position, &(_, index)) in list.iter().enumerate() {
+                self.required[index].places_ends_at.push((key, position));
             }
         }
     }
 
-    fn all_steps(&self, key: usize, holds: impl Fn(&Step) -> bool) -> bool {
+    fn all_steps(&self, key: usize, predicate: impl Fn(&Step) -> bool) -> bool {
         let ops = self.required.iter().chain(&self.optional);
-        ops.flat_map(Op::steps).filter(|step| step.0 == key).all(|step| holds(&step.1))
+        ops.flat_map(Op::steps).filter(|step| step.0 == key).all(|step| predicate(&step.1))
     }
 
     /// Returns the count of numbered values.
@@ -242,9 +245,9 @@ impl Step {
 }
 
 impl Op {
-    fn new(compiled: &Compiled<'_>, answered: u64, keys: &mut Keys) -> Self {
+    fn new(compiled: &Compiled<'_>, answered_until: u64, keys: &mut Keys) -> Self {
         let Compiled { index, operation, commands, answers } = compiled;
-        let answers = answers.clone().filter(|_| operation.returned() <= Some(answered));
+        let answers = answers.clone().filter(|_| operation.returned() <= Some(answered_until));
         let shapes = commands.iter().map(|command| command.shape).collect();
         let commands: Vec<Vec<(usize, Step)>> = commands
             .iter()
@@ -289,13 +292,14 @@ impl Op {
             let next = values.len();
             *values.entry((key, value)).or_insert(next)
         };
-        for (at, steps) in self.commands.iter().enumerate() {
-            for (place, (key, step)) in steps.iter().enumerate().filter(|(_, s)| traceable[s.0]) {
+        for (index, steps) in self.commands.iter().enumerate() {
+            for (position, (key, step)) in steps.iter().enumerate().filter(|(_, s)| traceable[s.0])
+            {
                 if let Step::Set { value, .. } = step {
                     self.sets.push(number(*key, *value));
                 }
-                if let Some(Answered::Each(each)) = self.answers.as_ref().map(|all| &all[at])
-                    && let Answer::Value(value) = each[place]
+                if let Some(Answered::Each(items)) = self.answers.as_ref().map(|all| &all[index])
+                    && let Answer::Value(value) = items[position]
                 {
                     self.reads.push(number(*key, value));
                 }
@@ -306,11 +310,12 @@ impl Op {
     /// Returns the length of `key` before the operation, if its reply reveals it.
     fn length_found(&self, key: usize) -> Option<u64> {
         let steps = self.commands.iter().enumerate().flat_map(|(command, steps)| {
-            steps.iter().enumerate().map(move |(place, step)| (command, place, step))
+            steps.iter().enumerate().map(move |(position, step)| (command, position, step))
         });
-        let (command, place, (_, step)) = steps.into_iter().find(|(_, _, step)| step.0 == key)?;
-        let Answered::Each(each) = &self.answers.as_ref()?[command] else { return None };
-        match (step, each[place]) {
+        let (command, position, (_, step)) =
+            steps.into_iter().find(|(_, _, step)| step.0 == key)?;
+        let Answered::Each(items) = &self.answers.as_ref()?[command] else { return None };
+        match (step, items[position]) {
             (Step::Append(bytes), Answer::Integer(after)) => {
                 u64::try_from(after).ok()?.checked_sub(bytes.len() as u64)
             }
@@ -345,8 +350,8 @@ impl Op {
                 (Shape::Each, Reply::Array(items)) => &items[..],
                 (_, reply) => std::slice::from_ref(reply),
             };
-            for ((of, step), item) in steps.iter().zip(each) {
-                if let (true, Step::Get, Reply::Bulk(bytes)) = (*of == key, step, item) {
+            for ((step_key, step), item) in steps.iter().zip(each) {
+                if let (true, Step::Get, Reply::Bulk(bytes)) = (*step_key == key, step, item) {
                     values.push(bytes.clone());
                 }
             }
@@ -363,14 +368,14 @@ impl Op {
         grows_to: &[Option<Bytes>],
     ) -> Option<()> {
         let answers = self.answers.as_deref();
-        for (at, (steps, shape)) in self.commands.iter().zip(&self.shapes).enumerate() {
-            let expected = answers.map(|answers| &answers[at]);
+        for (index, (steps, shape)) in self.commands.iter().zip(&self.shapes).enumerate() {
+            let expected = answers.map(|answers| &answers[index]);
             let mut sum = 0;
-            for (place, (key, step)) in steps.iter().enumerate() {
+            for (position, (key, step)) in steps.iter().enumerate() {
                 // Prune an append that does not lead to the longest value that was read.
-                if let (Step::Append(bytes), Some(whole)) = (step, &grows_to[*key]) {
+                if let (Step::Append(bytes), Some(longest)) = (step, &grows_to[*key]) {
                     let before = cells[*key].map_or(0, |live| live.value.length()) as usize;
-                    if whole
+                    if longest
                         .get(before..)
                         .is_some_and(|rest| !rest.is_empty() && !rest.starts_with(bytes))
                     {
@@ -380,7 +385,7 @@ impl Op {
                 let (after, answer) = step.run(cells[*key], |time| self.expires(time, clocks));
                 cells[*key] = after;
                 match expected {
-                    Some(Answered::Each(each)) if each[place] != answer => return None,
+                    Some(Answered::Each(items)) if items[position] != answer => return None,
                     Some(Answered::Absurd) => return None,
                     _ => {}
                 }
@@ -415,7 +420,7 @@ impl Op {
         clocks: &Clocks,
     ) -> Option<Vec<u8>> {
         let mut text = before;
-        for (_, step) in self.steps().filter(|(of, _)| *of == key) {
+        for (_, step) in self.steps().filter(|(step_key, _)| *step_key == key) {
             let (after, _) = step.run(cell, |time| self.expires(time, clocks));
             let (Some(live), before) = (after, cell) else {
                 (cell, text) = (None, None);
@@ -427,9 +432,9 @@ impl Op {
             }
             text = match step {
                 Step::Append(bytes) => {
-                    let mut whole = text.unwrap_or_default();
-                    whole.extend_from_slice(bytes);
-                    Some(whole)
+                    let mut appended = text.unwrap_or_default();
+                    appended.extend_from_slice(bytes);
+                    Some(appended)
                 }
                 Step::Set { bytes, .. } => Some(bytes.to_vec()),
                 _ => live.value.small().map(<[u8]>::to_vec),

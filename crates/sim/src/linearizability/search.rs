@@ -22,9 +22,9 @@
 //! - *A value that cannot be restored* is not set too early: no unplaced operation that overwrites
 //!   or deletes it may have returned before its last read was invoked.
 
+use super::cache::{Bits, ConfigurationCache};
 use super::model::Cell;
 use super::problem::{Op, Problem};
-use super::cache::{Bits, ConfigurationCache};
 use super::{Budget, Clocks};
 
 /// Searches for a linearization. Returns the result and the number of steps taken.
@@ -36,15 +36,15 @@ pub(super) fn search(problem: &Problem, budget: &Budget) -> (SearchResult, u64) 
     let first_pass = FIRST_PASS_STEPS * (problem.required.len() + problem.optional.len()) as u64;
     let mut steps = 0;
     let mut ordered = 0;
-    for (row_max, share) in PASSES {
-        let left = budget.steps.saturating_sub(steps);
-        let steps_max = share.map_or(first_pass, |share| budget.steps / share).min(left);
-        let mut search = Search::new(problem, budget, row_max, steps_max);
-        let found = search.run();
+    for (consecutive_max, share) in PASSES {
+        let remaining = budget.steps.saturating_sub(steps);
+        let steps_max = share.map_or(first_pass, |share| budget.steps / share).min(remaining);
+        let mut search = Search::new(problem, budget, consecutive_max, steps_max);
+        let result = search.run();
         steps += search.steps;
-        match found {
-            SearchResult::Order(_) | SearchResult::NoOrder => return (found, steps),
-            SearchResult::Open(most) => ordered = ordered.max(most),
+        match result {
+            SearchResult::Order(_) | SearchResult::NoOrder => return (result, steps),
+            SearchResult::Open(max_placed) => ordered = ordered.max(max_placed),
         }
     }
     (SearchResult::Open(ordered), steps)
@@ -140,12 +140,17 @@ struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Creates a search of at most `steps_max` steps, with at most `row_max` consecutive optional
-    /// operations.
-    fn new(problem: &'a Problem, budget: &'a Budget, row_max: usize, steps_max: u64) -> Self {
-        let mut seen = ConfigurationCache::default();
+    /// Creates a search of at most `steps_max` steps, with at most `consecutive_max` consecutive
+    /// optional operations.
+    fn new(
+        problem: &'a Problem,
+        budget: &'a Budget,
+        consecutive_max: usize,
+        steps_max: u64,
+    ) -> Self {
+        let mut cache = ConfigurationCache::default();
         let cells = vec![None; problem.keys.len()];
-        let state = seen.state(&cells);
+        let state = cache.state(&cells);
         let mut unread = vec![0; problem.values()];
         let mut unset = unread.clone();
         for op in problem.required.iter().chain(&problem.optional) {
@@ -157,7 +162,7 @@ impl<'a> Search<'a> {
             clocks: &budget.clocks,
             budget,
             list: List::new(&problem.required),
-            seen,
+            seen: cache,
             required: Bits::new(problem.required.len()),
             optional: Bits::new(problem.optional.len()),
             placed: Vec::new(),
@@ -165,7 +170,7 @@ impl<'a> Search<'a> {
             state,
             call: 0,
             row: 0,
-            row_max,
+            row_max: consecutive_max,
             is_cut: false,
             steps: 0,
             steps_max,
@@ -228,19 +233,21 @@ impl<'a> Search<'a> {
         Cursor { entry: self.list.first(), optional: 0, gone: 0 }
     }
 
-    fn op(&self, which: OpIndex) -> &'a Op {
-        match which {
-            OpIndex::Required(at) => &self.problem.required[at],
-            OpIndex::Optional(at) => &self.problem.optional[at],
+    fn op(&self, op_index: OpIndex) -> &'a Op {
+        match op_index {
+            OpIndex::Required(index) => &self.problem.required[index],
+            OpIndex::Optional(index) => &self.problem.optional[index],
         }
     }
 
     /// Returns a forced placement, if any: an operation that every continuation can start with.
     fn forced_placement(&mut self) -> Option<Placement> {
         let mut entry = self.list.first();
-        while let Some((place, at)) = entry.and_then(|at| Some((at, self.list.call_at(at)?))) {
-            entry = self.list.after(place);
-            let op = self.op(OpIndex::Required(at));
+        while let Some((position, index)) =
+            entry.and_then(|index| Some((index, self.list.call_at(index)?)))
+        {
+            entry = self.list.after(position);
+            let op = self.op(OpIndex::Required(index));
             let is_read = op.only_reads && (!self.problem.has_latest || op.call <= self.call);
             if !is_read && !self.is_unobserved(op) {
                 continue;
@@ -249,7 +256,7 @@ impl<'a> Search<'a> {
             let must = self.expirable(op).1;
             if must == 0 && self.try_out(op, 0).is_some() {
                 return Some(Placement {
-                    which: OpIndex::Required(at),
+                    which: OpIndex::Required(index),
                     gone: 0,
                     state_before: self.state,
                     call_before: self.call,
@@ -276,18 +283,19 @@ impl<'a> Search<'a> {
     fn next(&mut self, mut cursor: Cursor) -> Option<Placement> {
         let until = self.list.first_return(&self.problem.required);
         loop {
-            let which = match cursor.entry.and_then(|entry| self.list.call_at(entry)) {
-                Some(at) => OpIndex::Required(at),
+            let op_index = match cursor.entry.and_then(|entry| self.list.call_at(entry)) {
+                Some(index) => OpIndex::Required(index),
                 None => {
                     cursor.entry = None;
                     let op = self.problem.optional.get(cursor.optional)?;
                     if op.call > until {
                         return None;
                     }
-                    let waits = |twin| !self.optional.has(twin);
-                    let is_useless = op.only_sets && op.sets.iter().all(|&of| self.unread[of] == 0);
+                    let is_unplaced = |twin| !self.optional.has(twin);
+                    let is_useless =
+                        op.only_sets && op.sets.iter().all(|&other| self.unread[other] == 0);
                     if self.optional.has(cursor.optional)
-                        || op.earlier_twin.is_some_and(waits)
+                        || op.earlier_twin.is_some_and(is_unplaced)
                         || is_useless
                     {
                         cursor.optional += 1;
@@ -300,20 +308,20 @@ impl<'a> Search<'a> {
                     OpIndex::Optional(cursor.optional)
                 }
             };
-            let op = self.op(which);
+            let op = self.op(op_index);
             let (may, must) = self.expirable(op);
             // Try each subset of the expirable keys that includes all of `must`.
             while cursor.gone <= may {
-                let gone = cursor.gone;
+                let expired = cursor.gone;
                 cursor.gone += 1;
-                if gone & !may != 0 || must & !gone != 0 {
+                if expired & !may != 0 || must & !expired != 0 {
                     continue;
                 }
                 self.steps += 1;
-                if self.try_out(op, gone).is_some() && self.is_new(which) {
+                if self.try_out(op, expired).is_some() && self.is_new(op_index) {
                     return Some(Placement {
-                        which,
-                        gone,
+                        which: op_index,
+                        gone: expired,
                         state_before: self.state,
                         call_before: self.call,
                         row_before: self.row,
@@ -349,10 +357,10 @@ impl<'a> Search<'a> {
 
     /// Runs `op` on a copy of the state, leaving the result in `cells`. Returns `None` if the reply
     /// does not match or the branch is pruned.
-    fn try_out(&mut self, op: &Op, gone: u32) -> Option<()> {
+    fn try_out(&mut self, op: &Op, expired: u32) -> Option<()> {
         self.cells.clear();
         self.cells.extend_from_slice(self.seen.cells(self.state));
-        expire(&mut self.cells, op, gone);
+        expire(&mut self.cells, op, expired);
         op.run(&mut self.cells, self.clocks, &self.problem.grows_to)?;
         let leads_nowhere =
             |key| self.loses(op, key) || self.outgrows(op, key) || self.comes_too_early(op, key);
@@ -363,15 +371,15 @@ impl<'a> Search<'a> {
     fn outgrows(&mut self, op: &Op, key: usize) -> bool {
         let found_at = &self.problem.found_at[key];
         let length = self.cells[key].map_or(0, |live| live.value.length());
-        let is_placed = |at: usize| self.required.has(at);
+        let is_placed = |index: usize| self.required.has(index);
         let first = &mut self.found[key];
-        while found_at.get(*first).is_some_and(|&(_, at)| is_placed(at)) {
+        while found_at.get(*first).is_some_and(|&(_, index)| is_placed(index)) {
             *first += 1;
         }
-        let mut others = found_at[*first..]
-            .iter()
-            .filter(|&&(_, at)| !is_placed(at) && self.problem.required[at].index != op.index);
-        others.next().is_some_and(|&(found, _)| length > found)
+        let mut others = found_at[*first..].iter().filter(|&&(_, index)| {
+            !is_placed(index) && self.problem.required[index].index != op.index
+        });
+        others.next().is_some_and(|&(observed, _)| length > observed)
     }
 
     /// Returns whether `op` irrecoverably removed a value of `key` that an unplaced operation must
@@ -384,8 +392,9 @@ impl<'a> Search<'a> {
             return false;
         }
         let Some(value) = self.problem.value(key, before) else { return false };
-        let own = |list: &[usize]| list.iter().filter(|&&of| of == value).count() as u32;
-        self.unread[value] > own(&op.reads) && self.unset[value] == own(&op.sets)
+        let own_count =
+            |list: &[usize]| list.iter().filter(|&&other| other == value).count() as u32;
+        self.unread[value] > own_count(&op.reads) && self.unset[value] == own_count(&op.sets)
     }
 
     /// Returns whether `op` left a value in `key` that cannot be restored, and that must be
@@ -393,40 +402,44 @@ impl<'a> Search<'a> {
     fn comes_too_early(&mut self, op: &Op, key: usize) -> bool {
         let Some(live) = self.cells[key] else { return false };
         let Some(value) = self.problem.value(key, live.value) else { return false };
-        let own = |list: &[usize]| list.iter().filter(|&&of| of == value).count() as u32;
-        if self.unread[value] == own(&op.reads) || self.unset[value] != own(&op.sets) {
+        let own_count =
+            |list: &[usize]| list.iter().filter(|&&other| other == value).count() as u32;
+        if self.unread[value] == own_count(&op.reads) || self.unset[value] != own_count(&op.sets) {
             return false;
         }
         let required = &self.required;
-        let waits = |at: usize| !required.has(at) && self.problem.required[at].index != op.index;
-        let mut readers = self.problem.read_at[value].iter().filter(|&&(_, at)| waits(at));
+        let is_unplaced =
+            |index: usize| !required.has(index) && self.problem.required[index].index != op.index;
+        let mut readers =
+            self.problem.read_at[value].iter().filter(|&&(_, index)| is_unplaced(index));
         let Some(&(read, _)) = readers.next() else { return false };
         let ends_at = &self.problem.ends_at[key];
         let first = &mut self.ended[key];
-        while ends_at.get(*first).is_some_and(|&(_, at)| required.has(at)) {
+        while ends_at.get(*first).is_some_and(|&(_, index)| required.has(index)) {
             *first += 1;
         }
-        let brings = |at: usize| self.problem.required[at].sets.contains(&value);
-        let mut ends = ends_at[*first..].iter().filter(|&&(_, at)| waits(at) && !brings(at));
+        let restores = |index: usize| self.problem.required[index].sets.contains(&value);
+        let mut ends =
+            ends_at[*first..].iter().filter(|&&(_, index)| is_unplaced(index) && !restores(index));
         ends.next().is_some_and(|&(returned, _)| returned < read)
     }
 
-    /// Returns whether placing `which`, with the state in `cells`, gives a configuration worth
+    /// Returns whether placing `op_index`, with the state in `cells`, gives a configuration worth
     /// exploring.
-    fn is_new(&mut self, which: OpIndex) -> bool {
+    fn is_new(&mut self, op_index: OpIndex) -> bool {
         let state = self.seen.state(&self.cells);
-        let first = self.list.lowest_but(which);
-        match which {
-            OpIndex::Required(at) => {
-                self.required.set(at);
+        let first = self.list.lowest_but(op_index);
+        match op_index {
+            OpIndex::Required(index) => {
+                self.required.set(index);
                 let new = self.seen.is_new(state, first, &self.required, &self.optional);
-                self.required.clear(at);
+                self.required.clear(index);
                 new
             }
-            OpIndex::Optional(at) => {
-                self.optional.set(at);
+            OpIndex::Optional(index) => {
+                self.optional.set(index);
                 let new = self.seen.is_new(state, first, &self.required, &self.optional);
-                self.optional.clear(at);
+                self.optional.clear(index);
                 new
             }
         }
@@ -440,16 +453,16 @@ impl<'a> Search<'a> {
         op.reads.iter().for_each(|&value| self.unread[value] -= 1);
         op.sets.iter().for_each(|&value| self.unset[value] -= 1);
         match placed.which {
-            OpIndex::Required(at) => {
-                self.required.set(at);
-                self.list.unlink(at);
+            OpIndex::Required(index) => {
+                self.required.set(index);
+                self.list.unlink(index);
                 self.row = 0;
                 self.count += 1;
                 self.most = self.most.max(self.count);
             }
-            OpIndex::Optional(at) => {
+            OpIndex::Optional(index) => {
                 self.row += 1;
-                self.optional.set(at);
+                self.optional.set(index);
             }
         }
         self.placed.push(placed);
@@ -462,19 +475,19 @@ impl<'a> Search<'a> {
         let op = self.op(placed.which);
         op.reads.iter().for_each(|&value| self.unread[value] += 1);
         op.sets.iter().for_each(|&value| self.unset[value] += 1);
-        for &(key, place) in &op.places_found_at {
-            self.found[key] = self.found[key].min(place);
+        for &(key, position) in &op.places_found_at {
+            self.found[key] = self.found[key].min(position);
         }
-        for &(key, place) in &op.places_ends_at {
-            self.ended[key] = self.ended[key].min(place);
+        for &(key, position) in &op.places_ends_at {
+            self.ended[key] = self.ended[key].min(position);
         }
         match placed.which {
-            OpIndex::Required(at) => {
-                self.required.clear(at);
-                self.list.relink(at);
+            OpIndex::Required(index) => {
+                self.required.clear(index);
+                self.list.relink(index);
                 self.count -= 1;
             }
-            OpIndex::Optional(at) => self.optional.clear(at),
+            OpIndex::Optional(index) => self.optional.clear(index),
         }
     }
 
@@ -483,7 +496,7 @@ impl<'a> Search<'a> {
         let mut cells: Vec<Cell> = vec![None; self.problem.keys.len()];
         let mut texts: Vec<Option<Vec<u8>>> = vec![None; cells.len()];
         let mut order = Order::default();
-        for (at, placed) in self.placed.iter().enumerate() {
+        for (index, placed) in self.placed.iter().enumerate() {
             let op = self.op(placed.which);
             expire(&mut cells, op, placed.gone);
             for &key in &op.touched {
@@ -493,7 +506,7 @@ impl<'a> Search<'a> {
             // Cannot fail: the operation already ran successfully in this order.
             let _ = op.run(&mut cells, self.clocks, &self.problem.grows_to);
             order.operations.push(op.index);
-            if at + STATES_MAX >= self.placed.len() {
+            if index + STATES_MAX >= self.placed.len() {
                 order.states.push(texts.clone());
             }
         }
@@ -501,9 +514,9 @@ impl<'a> Search<'a> {
     }
 }
 
-fn expire(cells: &mut [Cell], op: &Op, gone: u32) {
+fn expire(cells: &mut [Cell], op: &Op, expired: u32) {
     for (bit, &key) in op.touched.iter().enumerate().take(EXPIRABLE_MAX) {
-        if gone & 1 << bit != 0 {
+        if expired & 1 << bit != 0 {
             cells[key] = None;
         }
     }
@@ -530,23 +543,23 @@ impl List {
     fn new(ops: &[Op]) -> Self {
         // On equal timestamps, invocations sort first, so the two operations are concurrent.
         let mut entries: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * ops.len());
-        for (at, op) in ops.iter().enumerate() {
-            entries.push((op.call, false, at));
-            entries.push((op.returned, true, at));
+        for (index, op) in ops.iter().enumerate() {
+            entries.push((op.call, false, index));
+            entries.push((op.returned, true, index));
         }
         entries.sort_unstable();
         let mut places = vec![(0, 0); ops.len()];
-        for (place, &(_, is_return, op)) in entries.iter().enumerate() {
+        for (position, &(_, is_return, op)) in entries.iter().enumerate() {
             if is_return {
-                places[op].1 = place;
+                places[op].1 = position;
             } else {
-                places[op].0 = place;
+                places[op].0 = position;
             }
         }
         let count = entries.len() + 1;
         let entries = entries.into_iter().map(|(_, is_return, op)| (op, !is_return)).collect();
-        let next = (0..count).map(|at| (at + 1) % count).collect();
-        let previous = (0..count).map(|at| (at + count - 1) % count).collect();
+        let next = (0..count).map(|index| (index + 1) % count).collect();
+        let previous = (0..count).map(|index| (index + count - 1) % count).collect();
         Self { entries, next, previous, places }
     }
 
@@ -570,22 +583,22 @@ impl List {
     /// Returns the time of the first response.
     fn first_return(&self, ops: &[Op]) -> u64 {
         let mut entry = self.first();
-        while let Some(at) = entry {
-            if !self.entries[at].1 {
-                return ops[self.entries[at].0].returned;
+        while let Some(index) = entry {
+            if !self.entries[index].1 {
+                return ops[self.entries[index].0].returned;
             }
-            entry = self.after(at);
+            entry = self.after(index);
         }
         u64::MAX
     }
 
-    /// Returns the earliest invoked operation other than `which`.
-    fn lowest_but(&self, which: OpIndex) -> usize {
+    /// Returns the earliest invoked operation other than `op_index`.
+    fn lowest_but(&self, op_index: OpIndex) -> usize {
         let mut entry = self.first();
-        while let Some(at) = entry {
-            match self.entries[at] {
-                (op, true) if OpIndex::Required(op) != which => return op,
-                _ => entry = self.after(at),
+        while let Some(index) = entry {
+            match self.entries[index] {
+                (op, true) if OpIndex::Required(op) != op_index => return op,
+                _ => entry = self.after(index),
             }
         }
         self.places.len()

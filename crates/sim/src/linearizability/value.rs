@@ -30,14 +30,14 @@ impl Value {
             // Add one so that zero bytes count. The two hashes are independent, so computing them
             // in one loop lets the CPU overlap them.
             let digit = u128::from(byte) + 1;
-            let [one, two] = self.print;
+            let [first, second] = self.print;
             let next = |print, base| reduce(u128::from(print) * u128::from(base) + digit);
-            self.print = [next(one, BASES[0]), next(two, BASES[1])];
+            self.print = [next(first, BASES[0]), next(second, BASES[1])];
         }
         let before = self.length as usize;
         self.length += bytes.len() as u64;
         match self.small.get_mut(before..before + bytes.len()) {
-            Some(room) => room.copy_from_slice(bytes),
+            Some(dest) => dest.copy_from_slice(bytes),
             None => self.small = [0; SMALL_MAX],
         }
         self
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_bytes_count_not_how_they_came_together() {
+    fn fingerprint_ignores_append_boundaries() {
         let long = [7; 300];
         let parts = Value::new(&long[..13]).then(&long[13..20]).then(&[]).then(&long[20..]);
         assert_eq!(parts, Value::new(&long));
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_in_their_canonical_form_only() {
+    fn parses_only_canonical_integers() {
         let number = |text: &str| Value::new(text.as_bytes()).number();
         assert_eq!(number("-9223372036854775808"), Some(i64::MIN));
         assert_eq!(number("0"), Some(0));

@@ -34,38 +34,42 @@ pub const SCENARIOS: &[Lab] = &[
     scenario("mr-quiet", "no faults: each task runs once", quiet),
     scenario(
         "mr-network",
-        "a tenth of the messages lost, some doubled, up to 2.2 s late",
+        "a tenth of the messages lost, some duplicated, up to 2.2 s late",
         |seed| World::new(seed, Faults { network: true, ..Faults::default() }).run().map(drop),
     ),
-    scenario("mr-workers", "workers die, lose their disks, sleep beyond their lease", |seed| {
-        World::new(seed, Faults { workers: true, ..Faults::default() }).run().map(drop)
-    }),
-    scenario("mr-coordinator", "the coordinator dies; no finished map runs again", coordinator),
-    scenario("mr-rot", "map outputs rot on disk", |seed| {
+    scenario(
+        "mr-workers",
+        "workers crash, lose their disks, and pause beyond their lease",
+        |seed| World::new(seed, Faults { workers: true, ..Faults::default() }).run().map(drop),
+    ),
+    scenario("mr-coordinator", "the coordinator crashes; no finished map runs again", coordinator),
+    scenario("mr-rot", "map outputs are corrupted on disk", |seed| {
         World::new(seed, Faults { rot: true, ..Faults::default() }).run().map(drop)
     }),
     scenario("mr-straggler", "one worker is ten times slower; few tasks run twice", straggler),
-    scenario("mr-moments", "coordinator and workers fail at the moments that count", moments),
     scenario(
-        "mr-maps",
-        "all of it at once, of a job whose maps put their outputs in place",
-        |seed| World::new(seed, Faults { maps_only: true, ..Faults::all() }).run().map(drop),
+        "mr-moments",
+        "coordinator and workers fail right after grants and acceptances",
+        moments,
     ),
-    scenario("mr-all", "all of it at once", |seed| World::new(seed, Faults::all()).run().map(drop)),
+    scenario("mr-maps", "all faults, on a map-only job", |seed| {
+        World::new(seed, Faults { maps_only: true, ..Faults::all() }).run().map(drop)
+    }),
+    scenario("mr-all", "all faults", |seed| World::new(seed, Faults::all()).run().map(drop)),
 ];
 
 fn quiet(seed: u64) -> Result<(), Violation> {
-    let seen = World::new(seed, Faults { failures: false, ..Faults::default() }).run()?;
-    demand("Each task runs once without faults", seen.mapped == seen.maps, || {
-        format!("{} maps ran {} times", seen.maps, seen.mapped)
+    let stats = World::new(seed, Faults { failures: false, ..Faults::default() }).run()?;
+    demand("Each task runs once without faults", stats.mapped == stats.maps, || {
+        format!("{} maps ran {} times", stats.maps, stats.mapped)
     })
 }
 
 fn coordinator(seed: u64) -> Result<(), Violation> {
     let faults = Faults { coordinator: true, failures: false, ..Faults::default() };
-    let seen = World::new(seed, faults).run()?;
-    demand("No finished map runs again", seen.again == 0, || {
-        format!("{} of {} maps, over {} starts", seen.again, seen.maps, seen.starts)
+    let stats = World::new(seed, faults).run()?;
+    demand("No finished map runs again", stats.again == 0, || {
+        format!("{} of {} maps, over {} starts", stats.again, stats.maps, stats.starts)
     })
 }
 
@@ -81,19 +85,19 @@ pub fn moments(seed: u64) -> Result<(), Violation> {
 
 fn straggler(seed: u64) -> Result<(), Violation> {
     let faults = Faults { straggler: true, failures: false, ..Faults::default() };
-    let seen = World::new(seed, faults).run()?;
-    let allowed = u64::from(seen.maps.div_ceil(10) + seen.reduces.div_ceil(10));
-    demand("At most a tenth of the tasks run twice", seen.backups <= allowed, || {
-        format!("{} backups for {} maps and {} reduces", seen.backups, seen.maps, seen.reduces)
+    let stats = World::new(seed, faults).run()?;
+    let allowed = u64::from(stats.maps.div_ceil(10) + stats.reduces.div_ceil(10));
+    demand("At most a tenth of the tasks run twice", stats.backups <= allowed, || {
+        format!("{} backups for {} maps and {} reduces", stats.backups, stats.maps, stats.reduces)
     })
 }
 
 fn demand(
     property: &'static str,
     holds: bool,
-    seen: impl FnOnce() -> String,
+    message: impl FnOnce() -> String,
 ) -> Result<(), Violation> {
-    if holds { Ok(()) } else { Err(Violation::new(property, seen())) }
+    if holds { Ok(()) } else { Err(Violation::new(property, message())) }
 }
 
 /// The time limit for a job to finish after the faults stop.

@@ -178,8 +178,8 @@ impl Worker {
                 });
                 let address = format!("{}", self.id);
                 let held = held.filter(|held| !self.running.contains_key(&held.attempt)).collect();
-                let hello = Registration { sign, address, slots: SLOTS, held };
-                actions.push(WorkerAction::Ask(Ask::Register(hello, now)));
+                let registration = Registration { sign, address, slots: SLOTS, held };
+                actions.push(WorkerAction::Ask(Ask::Register(registration, now)));
             }
         } else {
             if now >= self.next_heartbeat {
@@ -188,8 +188,8 @@ impl Worker {
                 actions.push(WorkerAction::Ask(Ask::Heartbeat(sign, now)));
             }
             let free = SLOTS.saturating_sub(self.running.len() as u32);
-            let waits = self.pull.is_some_and(|(_, since)| now.since(since) < PULL_TIMEOUT);
-            if free > 0 && !waits {
+            let has_pull = self.pull.is_some_and(|(_, since)| now.since(since) < PULL_TIMEOUT);
+            if free > 0 && !has_pull {
                 let sign = self.sign();
                 self.pull = Some((sign.sequence, now));
                 actions.push(WorkerAction::Ask(Ask::Pull(sign, free, now)));
@@ -209,13 +209,13 @@ impl Worker {
         lease: Duration,
         actions: &mut Vec<WorkerAction>,
     ) {
-        let (id, life) = (self.id, self.life);
+        let (id, epoch) = (self.id, self.life);
         let Some((state, progress)) = self.running.get_mut(&attempt) else { return };
         *progress += 1;
         match state {
             AttemptState::Map { until } if now >= *until => {
                 let report = if self.user_fails && self.random.chance(20) {
-                    failed("the mapper did not like it", Cause::User { suspects: None })
+                    failed("the mapper failed", Cause::User { suspects: None })
                 } else if toy.reduces == 0 {
                     let output = toy.map(attempt.task.number).pop().unwrap_or_default();
                     actions.push(WorkerAction::Mapped(attempt));
@@ -233,9 +233,9 @@ impl Worker {
             }
             AttemptState::Fetch(fetching) if now >= fetching.ask => {
                 fetching.ask = now + RETRY;
-                let known = self.known.entry(attempt.job).or_default();
-                if known.1 < fetching.outputs {
-                    actions.push(WorkerAction::Ask(Ask::Outputs(id, attempt.job, known.1)));
+                let known_outputs = self.known.entry(attempt.job).or_default();
+                if known_outputs.1 < fetching.outputs {
+                    actions.push(WorkerAction::Ask(Ask::Outputs(id, attempt.job, known_outputs.1)));
                     return;
                 }
                 if fetching.next == toy.maps() {
@@ -246,9 +246,9 @@ impl Worker {
                 }
                 let map = fetching.next;
                 fetching.tries += 1;
-                match known.0.get(&map) {
+                match known_outputs.0.get(&map) {
                     Some((from, holder)) if fetching.tries <= FETCH_TRIES => {
-                        let of = AttemptRef {
+                        let map_attempt = AttemptRef {
                             job: attempt.job,
                             task: kontiki_schedule::TaskId::map(map),
                             attempt: *from,
@@ -256,7 +256,7 @@ impl Worker {
                         let bucket = attempt.task.number;
                         actions.push(WorkerAction::Fetch(
                             *holder,
-                            Fetch::Ask { of, bucket, by: attempt },
+                            Fetch::Ask { of: map_attempt, bucket, by: attempt },
                         ));
                     }
                     other => {
@@ -273,15 +273,15 @@ impl Worker {
             }
             AttemptState::Ready { ask, asked_in, .. } if now >= *ask => {
                 (*ask, *asked_in) = (now + RETRY, self.registrations);
-                actions.push(WorkerAction::Ask(Ask::Report(id, life, attempt, Report::Ready)));
+                actions.push(WorkerAction::Ask(Ask::Report(id, epoch, attempt, Report::Ready)));
             }
             AttemptState::Placing { output, until, asked_in } if now >= *until => {
-                let is_same = *asked_in == self.registrations;
+                let is_same_registration = *asked_in == self.registrations;
                 let output = std::mem::take(output);
                 let valid_until = self.lease_from + lease;
                 // Check the grant just before the rename. It expires with the lease, and a new
                 // registration does not revive it.
-                if now < valid_until && is_same {
+                if now < valid_until && is_same_registration {
                     let mut counters = Counters::new();
                     counters.add("toy", "keys", output.len() as i64);
                     if toy.reduces == 0 {
@@ -295,7 +295,7 @@ impl Worker {
             }
             AttemptState::Ended { report, ask } if now >= *ask => {
                 *ask = now + RETRY;
-                actions.push(WorkerAction::Ask(Ask::Report(id, life, attempt, report.clone())));
+                actions.push(WorkerAction::Ask(Ask::Report(id, epoch, attempt, report.clone())));
             }
             _ => {}
         }
@@ -303,15 +303,15 @@ impl Worker {
 
     pub(super) fn answered(&mut self, answer: Answer, now: Instant) {
         match answer {
-            Answer::Registered(heard, asked) => {
+            Answer::Registered(ack, sent_at) => {
                 self.registered = true;
                 self.registrations += 1;
-                self.lease_from = self.lease_from.max(asked);
-                self.cancel(&heard);
+                self.lease_from = self.lease_from.max(sent_at);
+                self.cancel(&ack);
             }
-            Answer::Heard(heard, asked) => {
-                self.lease_from = self.lease_from.max(asked);
-                self.cancel(&heard);
+            Answer::Heard(ack, sent_at) => {
+                self.lease_from = self.lease_from.max(sent_at);
+                self.cancel(&ack);
             }
             Answer::Unknown => {
                 if self.registered {
@@ -333,8 +333,8 @@ impl Worker {
         }
     }
 
-    fn cancel(&mut self, heard: &Heard) {
-        for attempt in &heard.cancel {
+    fn cancel(&mut self, ack: &Heard) {
+        for attempt in &ack.cancel {
             self.running.remove(attempt);
             self.disk.outputs.remove(attempt);
         }
@@ -359,13 +359,13 @@ impl Worker {
 
     fn learn(&mut self, job: JobId, since: u64, outputs: Option<(Vec<MapOutput>, u64)>) {
         let Some((list, next)) = outputs else { return };
-        let known = self.known.entry(job).or_default();
-        if known.1 != since {
+        let known_outputs = self.known.entry(job).or_default();
+        if known_outputs.1 != since {
             return;
         }
-        known.1 = next;
+        known_outputs.1 = next;
         for output in list {
-            known.0.insert(output.map, (output.attempt, output.worker));
+            known_outputs.0.insert(output.map, (output.attempt, output.worker));
         }
         for (attempt, (state, _)) in &mut self.running {
             if attempt.job == job
@@ -408,18 +408,22 @@ impl Worker {
         now: Instant,
     ) -> Option<WorkerAction> {
         match fetch {
-            Fetch::Ask { of, bucket, by } => {
-                let output = self.disk.outputs.get(&of);
-                let data = output.map(|(buckets, _, rotten)| match buckets.get(bucket as usize) {
-                    Some(counts) if !rotten => Got::Whole(counts.clone()),
-                    _ => Got::Damaged,
-                });
-                Some(WorkerAction::Fetch(from, Fetch::Got { of, by, data }))
+            Fetch::Ask { of: map_attempt, bucket, by: reduce_attempt } => {
+                let output = self.disk.outputs.get(&map_attempt);
+                let data =
+                    output.map(|(buckets, _, is_corrupt)| match buckets.get(bucket as usize) {
+                        Some(counts) if !is_corrupt => Got::Whole(counts.clone()),
+                        _ => Got::Damaged,
+                    });
+                Some(WorkerAction::Fetch(
+                    from,
+                    Fetch::Got { of: map_attempt, by: reduce_attempt, data },
+                ))
             }
-            Fetch::Got { of, by, data } => {
-                let (state, _) = self.running.get_mut(&by)?;
+            Fetch::Got { of: map_attempt, by: reduce_attempt, data } => {
+                let (state, _) = self.running.get_mut(&reduce_attempt)?;
                 let AttemptState::Fetch(fetching) = state else { return None };
-                let map = of.task.number;
+                let map = map_attempt.task.number;
                 if map != fetching.next {
                     return None;
                 }
@@ -431,11 +435,11 @@ impl Worker {
                         (fetching.next, fetching.tries, fetching.ask) = (map + 1, 0, now);
                     }
                     Some(Got::Damaged) => {
-                        let cause = Cause::Fetch { map, from: of.attempt, corrupt: true };
+                        let cause = Cause::Fetch { map, from: map_attempt.attempt, corrupt: true };
                         *state = AttemptState::Ended { report: failed("damaged", cause), ask: now };
                     }
                     None => {
-                        let cause = Cause::Fetch { map, from: of.attempt, corrupt: false };
+                        let cause = Cause::Fetch { map, from: map_attempt.attempt, corrupt: false };
                         *state =
                             AttemptState::Ended { report: failed("not there", cause), ask: now };
                     }

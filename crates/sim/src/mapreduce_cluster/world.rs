@@ -223,8 +223,9 @@ impl World {
         let end = self.faults_until + JOB_TIMEOUT;
         while !self.done {
             let Some((at, event)) = self.events.pop(end) else {
-                let seen = format!("it goes on {JOB_TIMEOUT:?} after the last fault");
-                return Err(Violation::new("A job ends when faults do", seen));
+                let message =
+                    format!("the job is still running {JOB_TIMEOUT:?} after the last fault");
+                return Err(Violation::new("A job finishes after faults stop", message));
             };
             self.now = at;
             self.handle_event(event)?;
@@ -256,7 +257,7 @@ impl World {
 
     fn handle_event(&mut self, event: Event) -> Checked {
         match event {
-            Event::Ask(ask) => self.asked(ask),
+            Event::Ask(request) => self.asked(request),
             Event::Answer(to, answer) => self.answered(to, answer)?,
             Event::Fetch(from, to, fetch) => self.fetched(from, to, fetch)?,
             Event::Step(id) => self.step(id)?,
@@ -298,15 +299,18 @@ impl World {
         let seed = self.random.number();
         let records = self.journal.0.clone();
         let scheduler = Scheduler::recover(self.config.clone(), seed, records, self.now)
-            .map_err(|error| Violation::new("A journal can be read again", error.to_string()))?;
+            .map_err(|error| Violation::new("The journal is recoverable", error.to_string()))?;
         if let Some(job) = self.job {
             let commits = |job: kontiki_schedule::JobStatus| {
                 if self.toy.reduces == 0 { job.maps.done } else { job.reduces.done }
             };
             let done = scheduler.job(job, self.now).map(|job| commits(job) as usize);
             if done.is_none_or(|done| done < self.told.len()) {
-                let seen = format!("{} commits were told, and {done:?} are known", self.told.len());
-                return Err(Violation::new("What was told is durable", seen));
+                let message = format!(
+                    "{} commits were acknowledged, but {done:?} were recovered",
+                    self.told.len()
+                );
+                return Err(Violation::new("Acknowledged commits are durable", message));
             }
         }
         self.events.add(scheduler.next_deadline(), Event::Tick);
@@ -322,38 +326,40 @@ impl World {
         for batch in self.writing.drain(..).take(arrived) {
             let _ = persist(&mut self.journal, batch);
         }
-        let back = self.now + self.random.time(Duration::from_millis(50), Duration::from_secs(5));
-        self.events.add(back, Event::CoordinatorUp);
+        let restart_at =
+            self.now + self.random.time(Duration::from_millis(50), Duration::from_secs(5));
+        self.events.add(restart_at, Event::CoordinatorUp);
     }
 
     /// Executes the scheduler's pending outputs, then checks its invariants.
     fn drain(&mut self) -> Checked {
         while let Some(scheduler) = &mut self.scheduler {
             let Some(output) = scheduler.poll(self.now) else {
-                let books = |wrong| Violation::new("The scheduler's books are right", wrong);
-                return scheduler.check().map_err(books);
+                let inconsistent =
+                    |error| Violation::new("The scheduler's state is consistent", error);
+                return scheduler.check().map_err(inconsistent);
             };
             match output {
                 Output::Write(batch) => {
                     self.writing.push_back(batch);
-                    let least = Duration::from_micros(200);
+                    let min = Duration::from_micros(200);
                     // Stall the disk occasionally, so that writes queue up.
-                    let most = if self.random.chance(200) { 600 } else { 8 };
-                    let time = self.random.time(least, Duration::from_millis(most));
+                    let max_ms = if self.random.chance(200) { 600 } else { 8 };
+                    let time = self.random.time(min, Duration::from_millis(max_ms));
                     self.disk_free_at = self.disk_free_at.max(self.now) + time;
                     self.events.add(self.disk_free_at, Event::Synced(self.starts));
                 }
                 Output::Submitted { job } => {
-                    if self.job.is_some_and(|known| known != job) {
-                        let seen = format!("{job:?} after {:?}", self.job);
-                        return Err(Violation::new("A job submitted again is the same", seen));
+                    if self.job.is_some_and(|current| current != job) {
+                        let message = format!("{job:?} after {:?}", self.job);
+                        return Err(Violation::new("Job submission is idempotent", message));
                     }
                     self.job = Some(job);
                 }
                 Output::Assign { worker, pull, assignments } => {
-                    let done = assignments.iter().map(|it| it.attempt.task).filter(|task| {
-                        task.phase == Phase::Map && self.accepted.contains(&task.number)
-                    });
+                    let done = assignments.iter().map(|assignment| assignment.attempt.task).filter(
+                        |task| task.phase == Phase::Map && self.accepted.contains(&task.number),
+                    );
                     self.again += done.count() as u32;
                     self.answer(worker, Answer::Assigned(pull, assignments));
                 }
@@ -362,7 +368,9 @@ impl World {
                         self.accepted.insert(attempt.task.number);
                     }
                     let placed = self.finals.get(&attempt.task.number);
-                    if verdict == Verdict::Accepted && placed.is_some_and(|one| one.by == attempt) {
+                    if verdict == Verdict::Accepted
+                        && placed.is_some_and(|committed| committed.by == attempt)
+                    {
                         self.told.insert(attempt.task.number);
                     }
                     self.answer(worker, Answer::Verdict(attempt, verdict));
@@ -381,24 +389,21 @@ impl World {
         if !self.faults.moments || self.now >= self.faults_until {
             return;
         }
-        let counts = matches!(verdict, Verdict::Granted | Verdict::Accepted);
-        if counts && self.random.chance(100) {
+        let is_critical = matches!(verdict, Verdict::Granted | Verdict::Accepted);
+        if is_critical && self.random.chance(100) {
             self.coordinator_down();
         }
         if verdict == Verdict::Granted && self.random.chance(200) {
-            let nap = self.random.time(Duration::from_secs(1), self.config.lease);
+            let pause = self.random.time(Duration::from_secs(1), self.config.lease);
             if let Some(worker) = self.workers.get_mut(&to) {
-                worker.paused_until = self.now + nap;
+                worker.paused_until = self.now + pause;
             }
         }
     }
 
     fn ended(&mut self, job: JobId, outcome: Outcome) -> Checked {
         if outcome != Outcome::Done {
-            return Err(Violation::new(
-                "No job fails but by its own fault",
-                format!("{outcome:?}"),
-            ));
+            return Err(Violation::new("Faults do not fail a job", format!("{outcome:?}")));
         }
         self.done = true;
         for output in 0..self.toy.outputs() {
@@ -411,7 +416,7 @@ impl World {
                 ));
             }
         }
-        let Some(status) = self.scheduler.as_ref().and_then(|known| known.job(job, self.now))
+        let Some(status) = self.scheduler.as_ref().and_then(|current| current.job(job, self.now))
         else {
             return Ok(());
         };
@@ -420,15 +425,15 @@ impl World {
         let expected = (self.toy.all_records(), keys as i64);
         let found = (status.counters.get("toy", "records"), status.counters.get("toy", "keys"));
         if found != expected {
-            let seen = format!("records and keys are {found:?} and not {expected:?}");
-            return Err(Violation::new("Each task is counted once", seen));
+            let message = format!("records and keys are {found:?} and not {expected:?}");
+            return Err(Violation::new("Each task is counted once", message));
         }
         Ok(())
     }
 
-    fn ask(&mut self, from: NodeId, ask: Ask) {
+    fn ask(&mut self, from: NodeId, request: Ask) {
         for at in self.network.send(self.now, from, COORDINATOR, Kind::Request, 100) {
-            self.events.add(at, Event::Ask(ask.clone()));
+            self.events.add(at, Event::Ask(request.clone()));
         }
     }
 
@@ -438,34 +443,34 @@ impl World {
         }
     }
 
-    fn asked(&mut self, ask: Ask) {
+    fn asked(&mut self, request: Ask) {
         let now = self.now;
         let Some(scheduler) = &mut self.scheduler else { return };
-        let (worker, answer) = match ask {
+        let (worker, answer) = match request {
             Ask::Submit => {
                 let mut spec = JobSpec::new("toy", self.toy.maps(), self.toy.reduces);
                 (spec.token, spec.failures_max) = (self.token, 20);
                 let _ = scheduler.submit(spec, now);
                 return;
             }
-            Ask::Register(hello, asked) => {
-                let worker = hello.sign.worker;
+            Ask::Register(registration, sent_at) => {
+                let worker = registration.sign.worker;
                 // A stale registration gets no response.
-                let Ok(heard) = scheduler.register(hello, now) else { return };
-                (worker, Answer::Registered(heard, asked))
+                let Ok(ack) = scheduler.register(registration, now) else { return };
+                (worker, Answer::Registered(ack, sent_at))
             }
-            Ask::Heartbeat(sign, asked) => {
-                let heard = scheduler.heartbeat(&sign, now);
-                let heard = heard.map(|heard| Answer::Heard(heard, asked));
-                (sign.worker, heard.unwrap_or(Answer::Unknown))
+            Ask::Heartbeat(sign, sent_at) => {
+                let ack = scheduler.heartbeat(&sign, now);
+                let ack = ack.map(|ack| Answer::Heard(ack, sent_at));
+                (sign.worker, ack.unwrap_or(Answer::Unknown))
             }
-            Ask::Pull(sign, free, asked) => {
-                let heard = scheduler.pull(&sign, free, now);
-                let heard = heard.map(|heard| Answer::Heard(heard, asked));
-                (sign.worker, heard.unwrap_or(Answer::Unknown))
+            Ask::Pull(sign, free, sent_at) => {
+                let ack = scheduler.pull(&sign, free, now);
+                let ack = ack.map(|ack| Answer::Heard(ack, sent_at));
+                (sign.worker, ack.unwrap_or(Answer::Unknown))
             }
-            Ask::Report(worker, life, of, report) => {
-                return scheduler.report(worker, life, of, report, now);
+            Ask::Report(worker, epoch, attempt, report) => {
+                return scheduler.report(worker, epoch, attempt, report, now);
             }
             Ask::Outputs(worker, job, since) => {
                 (worker, Answer::Outputs(job, since, scheduler.map_outputs(job, since)))
@@ -517,7 +522,7 @@ impl World {
     fn perform(&mut self, by: WorkerId, actions: Vec<WorkerAction>) -> Checked {
         for action in actions {
             match action {
-                WorkerAction::Ask(ask) => self.ask(node(by), ask),
+                WorkerAction::Ask(request) => self.ask(node(by), request),
                 WorkerAction::Fetch(to, fetch) => {
                     for at in self.network.send(self.now, node(by), node(to), Kind::Request, 100) {
                         self.events.add(at, Event::Fetch(by, to, fetch.clone()));
@@ -543,20 +548,21 @@ impl World {
         valid_until: Instant,
     ) -> Checked {
         if self.done {
-            let seen = format!("{by:?} put another one in its place");
-            return Err(Violation::new("Output is final when a job is done", seen));
+            let message = format!("{by:?} replaced an output");
+            return Err(Violation::new("Output is final when a job is done", message));
         }
         let output = by.task.number;
         if let Some(earlier) = self.finals.get(&output).filter(|earlier| earlier.by != by) {
             let holder = self.workers.get(&earlier.worker);
-            let lives = holder.is_some_and(|holder| holder.is_up && holder.life == earlier.life);
-            if lives && self.now < earlier.valid_until {
-                let seen = format!("{by:?} while {:?} had the grant", earlier.by);
-                return Err(Violation::new("One attempt at a time is granted", seen));
+            let is_alive = holder.is_some_and(|holder| holder.is_up && holder.life == earlier.life);
+            if is_alive && self.now < earlier.valid_until {
+                let message = format!("{by:?} while {:?} had the grant", earlier.by);
+                return Err(Violation::new("One attempt at a time is granted", message));
             }
         }
-        let life = self.workers.get(&worker).map_or(WorkerEpoch(0), |worker| worker.life);
-        self.finals.insert(output, CommittedOutput { by, worker, life, valid_until, counts });
+        let epoch = self.workers.get(&worker).map_or(WorkerEpoch(0), |worker| worker.life);
+        self.finals
+            .insert(output, CommittedOutput { by, worker, life: epoch, valid_until, counts });
         Ok(())
     }
 
@@ -570,7 +576,7 @@ impl World {
         let kind = self.random.below(6);
         let ids: Vec<_> = self.workers.keys().copied().collect();
         let Some(&id) = self.random.pick(&ids) else { return };
-        let soon = self.random.time(Duration::from_millis(10), Duration::from_secs(15));
+        let delay = self.random.time(Duration::from_millis(10), Duration::from_secs(15));
         let lost_disk = self.random.chance(300);
         let Some(worker) = self.workers.get_mut(&id) else { return };
         match kind {
@@ -579,9 +585,9 @@ impl World {
                 if lost_disk {
                     worker.disk.outputs.clear();
                 }
-                self.events.add(self.now + soon, Event::WorkerUp(id));
+                self.events.add(self.now + delay, Event::WorkerUp(id));
             }
-            2 if self.faults.workers && worker.is_up => worker.paused_until = self.now + soon,
+            2 if self.faults.workers && worker.is_up => worker.paused_until = self.now + delay,
             3 | 4 if self.faults.coordinator && self.scheduler.is_some() => self.coordinator_down(),
             5 if self.faults.rot => worker.rot(),
             _ => {}

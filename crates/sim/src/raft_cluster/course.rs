@@ -21,7 +21,7 @@ impl RaftCluster {
                 return Ok(leader);
             }
         }
-        Err(Violation::new("A majority elects a leader", "nobody leads after 5 s"))
+        Err(Violation::new("A majority elects a leader", "no leader after 5 s"))
     }
 
     /// Returns the connected leader with the highest term.
@@ -62,8 +62,8 @@ impl RaftCluster {
 
     /// Returns the command at `position`, if any node has applied it.
     pub fn command(&self, position: u64) -> Option<Vec<u8>> {
-        let at = usize::try_from(position).ok()?.checked_sub(1)?;
-        self.nodes.values().find_map(|node| Some(node.machine.state.commands.get(at)?.to_vec()))
+        let index = usize::try_from(position).ok()?.checked_sub(1)?;
+        self.nodes.values().find_map(|node| Some(node.machine.state.commands.get(index)?.to_vec()))
     }
 
     /// Returns the number of commands that a node has applied.
@@ -114,8 +114,8 @@ impl RaftCluster {
                 break;
             }
         }
-        let seen = format!("{expected} nodes did not agree on {command}");
-        Err(Violation::new("A majority agrees", seen))
+        let message = format!("{expected} nodes did not agree on {command}");
+        Err(Violation::new("A majority agrees", message))
     }
 
     /// Waits until `expected` nodes have applied the command at `position`, and returns it. Returns
@@ -134,7 +134,7 @@ impl RaftCluster {
             cluster
                 .node_ids()
                 .into_iter()
-                .any(|id| cluster.role(id).is_some_and(|(_, of)| of > term))
+                .any(|id| cluster.role(id).is_some_and(|(_, node_term)| node_term > term))
         };
         self.run_until(end, |cluster| {
             cluster.committed(position) >= expected || moved_on(cluster)
@@ -145,7 +145,7 @@ impl RaftCluster {
         if moved_on(self) {
             return Ok(None);
         }
-        let seen = format!("only {} have command {position}", self.committed(position));
-        Err(Violation::new("A majority agrees", seen))
+        let message = format!("only {} have command {position}", self.committed(position));
+        Err(Violation::new("A majority agrees", message))
     }
 }

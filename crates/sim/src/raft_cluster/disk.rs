@@ -119,7 +119,7 @@ impl Disk {
         let mut last = self.last().index;
         for entries in batch.ranges() {
             for entry in entries {
-                assert_eq!(entry.id.index, last.next(), "a hole in the log on disk");
+                assert_eq!(entry.id.index, last.next(), "gap in the log on disk");
                 last = entry.id.index;
                 self.content.entries.push_back(entry.clone());
             }

@@ -8,8 +8,8 @@ mod disk;
 mod links;
 mod machine;
 mod nodes;
-pub mod speed;
 mod shadow_log;
+pub mod speed;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -264,8 +264,8 @@ impl RaftCluster {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.generation += 1;
         node.raft = None;
-        let kept = self.random.below(node.in_flight.len() as u64 + 1) as usize;
-        node.in_flight.truncate(kept);
+        let survivors = self.random.below(node.in_flight.len() as u64 + 1) as usize;
+        node.in_flight.truncate(survivors);
         let Ok(()) = persist(&mut node.disk, &mut node.in_flight, &mut Vec::new());
         node.machine.log_begins_after(node.disk.base_id().index);
         node.disk.crash();
@@ -352,20 +352,20 @@ impl RaftCluster {
         self.run_until(self.now + time, |_| false).map(|_| ())
     }
 
-    /// Runs the simulation until `enough` holds or time `end`. Returns whether `enough` held.
+    /// Runs the simulation until `condition` holds or time `end`. Returns whether `condition` held.
     ///
     /// # Errors
     /// A property is violated.
     pub fn run_until(
         &mut self,
         end: Instant,
-        mut enough: impl FnMut(&Self) -> bool,
+        mut condition: impl FnMut(&Self) -> bool,
     ) -> Result<bool, Violation> {
         loop {
             if self.violation.is_some() {
                 return self.violation.take().map_or(Ok(false), Err);
             }
-            if enough(self) {
+            if condition(self) {
                 return Ok(true);
             }
             let Some((at, event)) = self.schedule.pop(end) else { break };
@@ -433,9 +433,11 @@ impl RaftCluster {
     fn written(&mut self, id: NodeId) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&id) else { return };
-        for HardState { term, vote } in node.in_flight.iter().filter_map(|(_, it)| it.hard_state())
+        for HardState { term, vote } in
+            node.in_flight.iter().filter_map(|(_, batch)| batch.hard_state())
         {
-            let voted = vote.map_or(Ok(()), |of| self.invariants.votes.votes(node.me, term, of));
+            let voted = vote
+                .map_or(Ok(()), |candidate| self.invariants.votes.votes(node.me, term, candidate));
             if let Err(violation) = voted {
                 self.violation.get_or_insert(violation);
             }
@@ -568,8 +570,8 @@ impl RaftCluster {
                     .and_then(|staged| AppliedState::from_bytes(staged))
                     .filter(|state| state.index == meta.id.index);
                 let Some(state) = state else {
-                    let seen = format!("{id} cannot read snapshot {}", meta.id);
-                    return Err(Violation::new("Snapshots arrive whole", seen));
+                    let message = format!("{id} cannot read snapshot {}", meta.id);
+                    return Err(Violation::new("Snapshots arrive intact", message));
                 };
                 let safety = &mut self.invariants.state_machine_safety;
                 safety.has_state(state.index, state.hash)?;
@@ -587,8 +589,8 @@ impl RaftCluster {
     fn build_snapshot(node: &mut Node, now: Instant) {
         let Some(raft) = node.raft.as_mut() else { return };
         let index = node.machine.state.index;
-        let known = raft.membership_at(index).zip(raft.term_at(index));
-        let Some(((membership_id, membership), term)) = known else {
+        let base = raft.membership_at(index).zip(raft.term_at(index));
+        let Some(((membership_id, membership), term)) = base else {
             return raft.snapshot_built(now, None);
         };
         let bytes = node.machine.state.to_bytes();
@@ -608,15 +610,15 @@ impl RaftCluster {
         let Some(raft) = &node.raft else { return Ok(()) };
         let (me, term, commit) = (node.me, raft.term(), raft.commit());
         // The properties below depend only on these four values.
-        let seen = (raft.role(), term, commit, node.view.last());
+        let observed = (raft.role(), term, commit, node.view.last());
         let before = node.seen.get();
-        if before == Some(seen) {
+        if before == Some(observed) {
             return Ok(());
         }
-        node.seen.set(Some(seen));
+        node.seen.set(Some(observed));
         let invariants = &mut self.invariants;
-        let leads = raft.role() == Role::Leader;
-        if leads {
+        let is_leader = raft.role() == Role::Leader;
+        if is_leader {
             let view = &node.view;
             invariants.leader_append_only.leads(me, term, view.last(), |at| view.term_at(at))?;
             invariants.leader_completeness.leads(
@@ -628,19 +630,27 @@ impl RaftCluster {
         } else if before.is_none_or(|(role, ..)| role == Role::Leader) {
             invariants.leader_append_only.stops(me);
         }
-        if before.is_some_and(|(_, _, known, _)| known == commit) {
+        if before.is_some_and(|(_, _, previous_commit, _)| previous_commit == commit) {
             return Ok(());
         }
         let highest = invariants.commit_by_majority.highest();
-        let leading = leads.then(|| Leading { term, membership: raft.membership() });
+        let leading = is_leader.then(|| Leading { term, membership: raft.membership() });
         let nodes = &self.nodes;
-        let holds = |member: Member, id: LogId| {
+        let is_durable = |member: Member, id: LogId| {
             nodes.get(&member.node).is_some_and(|node| node.me == member && node.disk.holds(id))
         };
-        invariants.commit_by_majority.knows(me, commit, leading, |at| raft.term_at(at), holds)?;
+        invariants.commit_by_majority.knows(
+            me,
+            commit,
+            leading,
+            |at| raft.term_at(at),
+            is_durable,
+        )?;
         for index in highest.0 + 1..=commit.0 {
-            if let Some(of) = raft.term_at(Index(index)) {
-                invariants.leader_completeness.commits(LogId::new(of, Index(index)), term)?;
+            if let Some(entry_term) = raft.term_at(Index(index)) {
+                invariants
+                    .leader_completeness
+                    .commits(LogId::new(entry_term, Index(index)), term)?;
             }
         }
         Ok(())

@@ -46,8 +46,8 @@ impl View {
     /// as commands.
     pub(super) fn commands(&self, after: Index, upto: Index) -> u64 {
         let within = |id: LogId| id.index > after && id.index <= upto;
-        let known = self.entries.iter().filter(|&&(id, is_command)| is_command && within(id));
-        known.count() as u64 + upto.0.saturating_sub(self.last().index.0.max(after.0))
+        let commands = self.entries.iter().filter(|&&(id, is_command)| is_command && within(id));
+        commands.count() as u64 + upto.0.saturating_sub(self.last().index.0.max(after.0))
     }
 
     pub(super) fn write(

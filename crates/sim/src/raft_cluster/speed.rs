@@ -30,8 +30,8 @@ pub fn run(seed: u64, hours: u32, load: bool) -> Result<u64, Violation> {
         let leader = cluster.check_one_leader()?;
         commands += run_hour(&mut cluster, load)?;
         if cluster.connected_leader() != Some(leader) {
-            let seen = format!("{leader} did not lead for an hour");
-            return Err(Violation::new("A quiet cluster keeps its leader", seen));
+            let message = format!("{leader} did not lead for an hour");
+            return Err(Violation::new("A quiet cluster keeps its leader", message));
         }
     }
     Ok(commands)

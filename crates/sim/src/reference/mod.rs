@@ -62,8 +62,8 @@ fn count(number: usize) -> Reply {
     Reply::Integer(number as i64)
 }
 
-fn truth(holds: bool) -> Reply {
-    count(usize::from(holds))
+fn truth(flag: bool) -> Reply {
+    count(usize::from(flag))
 }
 
 fn found(value: Option<Bytes>) -> Reply {
@@ -191,7 +191,7 @@ impl Store {
                 hash.insert(field.clone(), text(sum));
                 Reply::Integer(sum)
             }
-            _ => panic!("{name} is not known"),
+            _ => panic!("unsupported command {name}"),
         })
     }
 
@@ -209,8 +209,12 @@ impl Store {
             }
             ("LPOP", []) => found(list.pop_front()),
             ("RPOP", []) => found(list.pop_back()),
-            ("BLPOP", [_]) => list.pop_front().map_or(Reply::Null, |it| all([key.clone(), it])),
-            ("BRPOP", [_]) => list.pop_back().map_or(Reply::Null, |it| all([key.clone(), it])),
+            ("BLPOP", [_]) => {
+                list.pop_front().map_or(Reply::Null, |element| all([key.clone(), element]))
+            }
+            ("BRPOP", [_]) => {
+                list.pop_back().map_or(Reply::Null, |element| all([key.clone(), element]))
+            }
             ("LMOVE" | "BLMOVE", [to, _left, _right, ..]) => {
                 let Some(value) = list.front().cloned() else { return Ok(Reply::Null) };
                 self.list(to)?.push_back(value.clone());
@@ -226,15 +230,15 @@ impl Store {
             }
             ("LINSERT", [_before, pivot, value]) => {
                 match list.iter().position(|other| other == pivot) {
-                    Some(at) => {
-                        list.insert(at, value.clone());
+                    Some(index) => {
+                        list.insert(index, value.clone());
                         count(list.len())
                     }
                     None if list.is_empty() => count(0),
                     None => Reply::Integer(-1),
                 }
             }
-            _ => panic!("{name} is not known"),
+            _ => panic!("unsupported command {name}"),
         })
     }
 
@@ -257,15 +261,15 @@ impl Store {
             }
             ("SMOVE", _) if set.is_empty() => count(0),
             ("SMOVE", [to, value]) => {
-                let is_there = set.contains(value);
+                let is_member = set.contains(value);
                 self.set(to)?;
-                if is_there {
+                if is_member {
                     self.set(key)?.remove(value);
                     self.set(to)?.insert(value.clone());
                 }
-                truth(is_there)
+                truth(is_member)
             }
-            _ => panic!("{name} is not known"),
+            _ => panic!("unsupported command {name}"),
         })
     }
 
@@ -309,7 +313,7 @@ impl Store {
                 set.remove(&member);
                 all([key.clone(), member, text(score)])
             }
-            _ => panic!("{name} is not known"),
+            _ => panic!("unsupported command {name}"),
         })
     }
 }

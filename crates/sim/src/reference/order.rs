@@ -45,14 +45,15 @@ pub fn search(operations: &[Operation], steps_max: u64) -> Found {
 }
 
 fn search_until(operations: &[Operation], until: u64, steps_max: u64) -> Found {
-    let counts = |operation: &&Operation| match operation.outcome {
+    let is_relevant = |operation: &&Operation| match operation.outcome {
         Outcome::Refused { .. } => false,
         Outcome::Known { at, .. } if at <= until => true,
         _ => {
-            operation.call <= until && !operation.request.commands().iter().all(|it| only_reads(it))
+            operation.call <= until
+                && !operation.request.commands().iter().all(|item| only_reads(item))
         }
     };
-    let operations: Vec<_> = operations.iter().filter(counts).collect();
+    let operations: Vec<_> = operations.iter().filter(is_relevant).collect();
     assert!(operations.len() <= OPERATIONS_MAX, "{} operations", operations.len());
     let mut search = Search { operations, until, tried: HashSet::new(), steps: 0, steps_max };
     match search.goes_on(0, &Store::default()) {
@@ -69,8 +70,8 @@ pub fn explain(operations: &[Operation], steps_max: u64) -> String {
     let at =
         returns.partition_point(|until| search_until(operations, *until, steps_max) != Found::None);
     let until = returns.get(at).copied().unwrap_or(u64::MAX);
-    let mut called: Vec<_> = operations.iter().filter(|it| it.call <= until).collect();
-    called.sort_by_key(|it| it.call);
+    let mut called: Vec<_> = operations.iter().filter(|item| item.call <= until).collect();
+    called.sort_by_key(|item| item.call);
     let lines = called.into_iter().map(|Operation { client, request, call, outcome }| {
         let words: Vec<String> = request
             .commands()
@@ -99,33 +100,33 @@ impl Search<'_> {
     /// Returns whether the partial linearization can be completed. `placed` is the bitset of its
     /// operations, and `store` the resulting state.
     fn goes_on(&mut self, placed: u128, store: &Store) -> bool {
-        let is_left = |at: usize| placed & 1 << at == 0;
+        let is_unplaced = |index: usize| placed & 1 << index == 0;
         let until = self.until;
         let returned = |operation: &Operation| match operation.outcome {
             Outcome::Known { at, .. } if at <= until => at,
             _ => u64::MAX,
         };
-        let left = || (0..self.operations.len()).filter(|&at| is_left(at));
-        let first_return = left().map(|at| returned(self.operations[at])).min();
+        let unplaced = || (0..self.operations.len()).filter(|&index| is_unplaced(index));
+        let first_return = unplaced().map(|index| returned(self.operations[index])).min();
         let Some(first_return) = first_return.filter(|at| *at < u64::MAX) else { return true };
         let mut next: Vec<usize> =
-            left().filter(|&at| self.operations[at].call <= first_return).collect();
+            unplaced().filter(|&index| self.operations[index].call <= first_return).collect();
         // Heuristic: the operation that returned first most likely took effect first.
-        next.sort_by_key(|&at| returned(self.operations[at]));
-        let reads = |at: usize| {
-            returned(self.operations[at]) < u64::MAX
-                && self.operations[at].request.commands().iter().all(|it| only_reads(it))
+        next.sort_by_key(|&index| returned(self.operations[index]));
+        let is_known_read = |index: usize| {
+            returned(self.operations[index]) < u64::MAX
+                && self.operations[index].request.commands().iter().all(|item| only_reads(item))
         };
-        for &at in next.iter().filter(|&&at| reads(at)) {
-            if outcomes(self.operations[at], store, true).next().is_some() {
-                return self.goes_on(placed | 1 << at, store);
+        for &index in next.iter().filter(|&&index| is_known_read(index)) {
+            if outcomes(self.operations[index], store, true).next().is_some() {
+                return self.goes_on(placed | 1 << index, store);
             }
         }
         if !self.tried.insert((placed, store.clone())) {
             return false;
         }
-        for at in next {
-            let operation = self.operations[at];
+        for index in next {
+            let operation = self.operations[index];
             let is_known = returned(operation) < u64::MAX;
             for after in outcomes(operation, store, is_known) {
                 self.steps += 1;
@@ -133,7 +134,7 @@ impl Search<'_> {
                     return false;
                 }
                 // An unknown operation that changes nothing need not be placed.
-                if (is_known || after != *store) && self.goes_on(placed | 1 << at, &after) {
+                if (is_known || after != *store) && self.goes_on(placed | 1 << index, &after) {
                     return true;
                 }
             }
@@ -153,9 +154,9 @@ fn outcomes(operation: &Operation, store: &Store, is_known: bool) -> impl Iterat
     std::iter::from_fn(move || {
         while let Some(mut choice) = next {
             let mut after = store.clone();
-            let fits = run(&operation.request, reply, &mut after, &mut choice);
+            let matches = run(&operation.request, reply, &mut after, &mut choice);
             next = (choice.at + 1 < choice.of).then_some(Choice { at: choice.at + 1, of: 1 });
-            if fits {
+            if matches {
                 return Some(after);
             }
         }

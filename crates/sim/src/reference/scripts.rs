@@ -43,18 +43,18 @@ pub(super) fn run(
     };
     let one = Bytes::from_static(b"1");
     match (std::str::from_utf8(script), arguments) {
-        (Ok(TAKE), [list, hash, sorted, who]) => {
+        (Ok(TAKE), [list, hash, sorted, owner]) => {
             let job = call("LPOP", &[list])?;
             if let Reply::Bulk(job) = &job {
-                call("HSET", &[hash, job, who])?;
-                call("ZINCRBY", &[sorted, &one, who])?;
+                call("HSET", &[hash, job, owner])?;
+                call("ZINCRBY", &[sorted, &one, owner])?;
             }
             Ok(job)
         }
-        (Ok(LIMIT), [hash, who]) => {
-            let count = call("HINCRBY", &[hash, who, &one])?;
+        (Ok(LIMIT), [hash, owner]) => {
+            let count = call("HINCRBY", &[hash, owner, &one])?;
             if matches!(count, Reply::Integer(4..)) {
-                call("HDEL", &[hash, who])?;
+                call("HDEL", &[hash, owner])?;
             }
             Ok(count)
         }
@@ -63,6 +63,6 @@ pub(super) fn run(
             call("RPUSH", &[list, value])?;
             call("HLEN", &[list])
         }
-        _ => panic!("the script is not known"),
+        _ => panic!("unknown script"),
     }
 }

@@ -35,7 +35,8 @@ fn name(id: Id) -> Bytes {
 }
 
 fn id(name: &Bytes) -> Id {
-    number(name.strip_prefix(FIRST.as_bytes()).expect("an id of a run")).expect("an id")
+    number(name.strip_prefix(FIRST.as_bytes()).expect("an id that the workload generated"))
+        .expect("an id")
 }
 
 impl Stream {
@@ -49,8 +50,8 @@ impl Stream {
 }
 
 impl Store {
-    fn stream(&mut self, key: &Bytes, may_make: bool) -> Result<Option<&mut Stream>, Reply> {
-        if may_make {
+    fn stream(&mut self, key: &Bytes, create: bool) -> Result<Option<&mut Stream>, Reply> {
+        if create {
             let empty = || Value::Stream(Stream::default());
             self.keys.entry(key.clone()).or_insert_with(empty);
         }
@@ -70,59 +71,61 @@ impl Store {
     pub(super) fn on_stream(&mut self, command: &str, arguments: &[Bytes]) -> Answer {
         Ok(match (command, arguments) {
             ("XADD", [key, _id, field, value]) => {
-                let stream = self.stream(key, true)?.expect("it is made");
+                let stream = self.stream(key, true)?.expect("the stream was created");
                 let id = stream.next;
                 stream.next += 1;
                 stream.entries.insert(id, (field.clone(), value.clone()));
                 Reply::Bulk(name(id))
             }
-            ("XLEN", [key]) => count(self.stream(key, false)?.map_or(0, |it| it.entries.len())),
+            ("XLEN", [key]) => {
+                count(self.stream(key, false)?.map_or(0, |existing| existing.entries.len()))
+            }
             ("XRANGE", [key, _, _]) => {
                 let Some(stream) = self.stream(key, false)? else { return Ok(all([])) };
                 Reply::Array(stream.entries.keys().map(|&id| stream.entry(id)).collect())
             }
             ("XDEL", [key, name]) => {
                 let stream = self.stream(key, false)?;
-                let gone = stream.and_then(|stream| stream.entries.remove(&id(name)));
-                count(gone.iter().count())
+                let deleted = stream.and_then(|stream| stream.entries.remove(&id(name)));
+                count(deleted.iter().count())
             }
             ("XGROUP", [_create, key, group, _from_the_start, _make]) => {
-                let stream = self.stream(key, true)?.expect("it is made");
+                let stream = self.stream(key, true)?.expect("the stream was created");
                 if stream.groups.contains_key(group) {
                     return Err(error("BUSYGROUP"));
                 }
                 stream.groups.insert(group.clone(), Group::default());
                 ok()
             }
-            ("XREADGROUP", [_, group, consumer, _, most, .., key, _new]) => {
+            ("XREADGROUP", [_, group, consumer, _, limit, .., key, _new]) => {
                 let (stream, mut state) = self.group(key, group)?;
-                let most = number(most).expect("a number") as usize;
+                let limit = number(limit).expect("a number") as usize;
                 let ids: Vec<Id> =
-                    stream.entries.range(state.next..).map(|(id, _)| *id).take(most).collect();
+                    stream.entries.range(state.next..).map(|(id, _)| *id).take(limit).collect();
                 let Some(last) = ids.last() else { return Ok(Reply::Null) };
                 state.next = last + 1;
                 state.pending.extend(ids.iter().map(|id| (*id, consumer.clone())));
                 stream.groups.insert(group.clone(), state);
                 let entries = ids.iter().map(|id| stream.entry(*id)).collect();
-                let of_key = vec![Reply::Bulk(key.clone()), Reply::Array(entries)];
-                Reply::Array(vec![Reply::Array(of_key)])
+                let key_entries = vec![Reply::Bulk(key.clone()), Reply::Array(entries)];
+                Reply::Array(vec![Reply::Array(key_entries)])
             }
             ("XACK", [key, group, name]) => {
                 let Some(stream) = self.stream(key, false)? else { return Ok(count(0)) };
                 let group = stream.groups.get_mut(group);
-                let gone = group.and_then(|group| group.pending.remove(&id(name)));
-                count(gone.iter().count())
+                let deleted = group.and_then(|group| group.pending.remove(&id(name)));
+                count(deleted.iter().count())
             }
             ("XAUTOCLAIM", [key, group, consumer, _idle, _from, _just_id]) => {
                 let (stream, mut state) = self.group(key, group)?;
-                let is_there = |id: &Id| stream.entries.contains_key(id);
-                let (claimed, gone): (Vec<Id>, Vec<Id>) =
-                    state.pending.keys().copied().partition(is_there);
+                let exists = |id: &Id| stream.entries.contains_key(id);
+                let (claimed, deleted): (Vec<Id>, Vec<Id>) =
+                    state.pending.keys().copied().partition(exists);
                 state.pending = claimed.iter().map(|id| (*id, consumer.clone())).collect();
                 stream.groups.insert(group.clone(), state);
                 let names = |ids: Vec<Id>| all(ids.into_iter().map(name));
                 let end = Reply::Bulk(Bytes::from_static(b"0-0"));
-                Reply::Array(vec![end, names(claimed), names(gone)])
+                Reply::Array(vec![end, names(claimed), names(deleted)])
             }
             ("XPENDING", [key, group]) => {
                 let pending = self.group(key, group)?.1.pending;
@@ -131,14 +134,23 @@ impl Store {
                 else {
                     return Ok(Reply::Array(vec![count(0), Reply::Null, Reply::Null, Reply::Null]));
                 };
-                let mut busy: BTreeMap<Bytes, i64> = BTreeMap::new();
-                pending.values().for_each(|who| *busy.entry(who.clone()).or_default() += 1);
-                let busy = busy.into_iter().map(|(who, count)| all([who, text(count)]));
+                let mut per_consumer: BTreeMap<Bytes, i64> = BTreeMap::new();
+                pending.values().for_each(|consumer_name| {
+                    *per_consumer.entry(consumer_name.clone()).or_default() += 1
+                });
+                let per_consumer = per_consumer
+                    .into_iter()
+                    .map(|(consumer_name, count)| all([consumer_name, text(count)]));
                 let ends = [first, last].map(|id| Reply::Bulk(name(*id)));
                 let [first, last] = ends;
-                Reply::Array(vec![count(pending.len()), first, last, Reply::Array(busy.collect())])
+                Reply::Array(vec![
+                    count(pending.len()),
+                    first,
+                    last,
+                    Reply::Array(per_consumer.collect()),
+                ])
             }
-            _ => panic!("{command} is not known"),
+            _ => panic!("unsupported command {command}"),
         })
     }
 }

@@ -22,24 +22,24 @@ fn number(number: i64) -> Option<Reply> {
 }
 
 #[test]
-fn an_element_is_taken_once() {
+fn element_is_popped_once() {
     let push = call(1, 2, &["RPUSH", "l", "a"], number(1));
     let pop = |from, reply| call(from, from + 5, &["BLPOP", "l", "0"], reply);
-    let taken = || Some(all(["l".into(), "a".into()]));
-    assert_eq!(search(&[push.clone(), pop(3, taken())], STEPS_MAX), Found::Order);
-    assert_eq!(search(&[push.clone(), pop(3, taken()), pop(4, None)], STEPS_MAX), Found::Order);
-    let twice = [push.clone(), pop(3, taken()), pop(4, taken())];
+    let popped = || Some(all(["l".into(), "a".into()]));
+    assert_eq!(search(&[push.clone(), pop(3, popped())], STEPS_MAX), Found::Order);
+    assert_eq!(search(&[push.clone(), pop(3, popped()), pop(4, None)], STEPS_MAX), Found::Order);
+    let twice = [push.clone(), pop(3, popped()), pop(4, popped())];
     assert_eq!(search(&twice, STEPS_MAX), Found::None);
     assert!(explain(&twice, STEPS_MAX).contains("does not fit"));
     assert_eq!(search(&[push, pop(3, Some(Reply::Null))], STEPS_MAX), Found::None);
 }
 
 #[test]
-fn a_random_element_may_be_any_that_is_there() {
+fn spop_may_return_any_member() {
     let add = call(1, 2, &["SADD", "s", "a", "b"], number(2));
     let pop = |reply| call(3, 4, &["SPOP", "s"], reply);
-    for (reply, found) in [("a", Found::Order), ("b", Found::Order), ("c", Found::None)] {
-        assert_eq!(search(&[add.clone(), pop(bulk(reply))], STEPS_MAX), found, "{reply}");
+    for (reply, expected) in [("a", Found::Order), ("b", Found::Order), ("c", Found::None)] {
+        assert_eq!(search(&[add.clone(), pop(bulk(reply))], STEPS_MAX), expected, "{reply}");
     }
     // The outcome of the pop is unknown, so either element may be gone.
     let left = call(5, 6, &["SMEMBERS", "s"], Some(all(["b".into()])));
@@ -47,7 +47,7 @@ fn a_random_element_may_be_any_that_is_there() {
 }
 
 #[test]
-fn a_script_takes_effect_as_a_whole() {
+fn script_is_atomic() {
     let script = ["EVAL", scripts::TAKE, "3", "l", "h", "z", "w"];
     let history = |owner| {
         [
@@ -62,15 +62,15 @@ fn a_script_takes_effect_as_a_whole() {
 }
 
 #[test]
-fn an_entry_is_pending_until_it_is_acknowledged() {
+fn entry_is_pending_until_acknowledged() {
     let read = ["XREADGROUP", "GROUP", "g", "c", "COUNT", "1", "STREAMS", "q", ">"];
     let entry = Reply::Array(vec![Reply::Bulk("1-0".into()), all(["f".into(), "v".into()])]);
-    let given = Reply::Array(vec![Reply::Bulk("q".into()), Reply::Array(vec![entry])]);
+    let delivered = Reply::Array(vec![Reply::Bulk("q".into()), Reply::Array(vec![entry])]);
     let history = |pending| {
         [
             call(1, 2, &["XADD", "q", "1-*", "f", "v"], bulk("1-0")),
             call(3, 4, &["XGROUP", "CREATE", "q", "g", "0", "MKSTREAM"], Some(ok())),
-            call(5, 6, &read, Some(Reply::Array(vec![given.clone()]))),
+            call(5, 6, &read, Some(Reply::Array(vec![delivered.clone()]))),
             call(7, 8, &["XACK", "q", "g", "1-0"], number(pending)),
         ]
     };
@@ -79,10 +79,10 @@ fn an_entry_is_pending_until_it_is_acknowledged() {
 }
 
 #[test]
-fn a_search_ends_when_its_budget_is_used_up() {
-    let begun = Instant::now();
+fn search_stops_at_budget() {
+    let start = Instant::now();
     let adds = (0..60).map(|at| call(1, 9, &["RPUSH", "l", &at.to_string()], number(1)));
     let adds: Vec<Operation> = adds.collect();
     assert_ne!(search(&adds, 2000), Found::Order);
-    assert!(begun.elapsed() < Duration::from_secs(20));
+    assert!(start.elapsed() < Duration::from_secs(20));
 }

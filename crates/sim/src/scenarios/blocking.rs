@@ -20,7 +20,7 @@ use crate::swarm::stamped;
 
 /// The blocked clients scenario.
 #[derive(Clone, Copy, Debug)]
-pub struct Waiting;
+pub struct BlockedClients;
 
 const ROUNDS: u64 = 5;
 /// The number of block/push races per round. `RACE` is the maximum gap between the two commands.
@@ -37,11 +37,11 @@ const SETTLED: Duration = Duration::from_millis(1500);
 /// The time limit for a migration or an election.
 const DONE_WITHIN: Duration = Duration::from_secs(20);
 
-fn fails<T>(name: &'static str, seen: String) -> Result<T, Violation> {
-    Err(Violation::new(name, seen))
+fn fails<T>(name: &'static str, message: String) -> Result<T, Violation> {
+    Err(Violation::new(name, message))
 }
 
-impl Waiting {
+impl BlockedClients {
     /// Runs the scenario.
     ///
     /// # Errors
@@ -59,16 +59,16 @@ fn one_round(cluster: &mut StoreCluster, round: u64) -> Checked {
     let mut workers = Vec::new();
     for _ in 0..cluster.random().between(2, 4) {
         workers.push(begin_to_wait(cluster, &queue)?);
-        let apart = cluster.random().time(APART.0, APART.1);
-        cluster.run(apart)?;
+        let gap = cluster.random().time(APART.0, APART.1);
+        cluster.run(gap)?;
     }
     let mut down = None;
     match cluster.random().below(5) {
         0 => move_slot(cluster, slot, round)?,
         1 => crash_leader(cluster, slot, &mut workers)?,
         2 => {
-            let (gone, node) = workers.remove(0);
-            cluster.turn_to(gone, node);
+            let (client, node) = workers.remove(0);
+            cluster.turn_to(client, node);
         }
         3 => down = Some(workers[0].1),
         _ => {}
@@ -78,7 +78,7 @@ fn one_round(cluster: &mut StoreCluster, round: u64) -> Checked {
     if let Some(node) = down.filter(|node| Some(*node) != leader) {
         // The leader will try to wake this node's clients, and get no response.
         cluster.crash(node, Crash::LoseAll);
-        workers.retain(|(_, at)| *at != node);
+        workers.retain(|(_, worker_node)| *worker_node != node);
     }
     cluster.take_ended();
     for job in 0..workers.len() {
@@ -92,8 +92,8 @@ fn one_round(cluster: &mut StoreCluster, round: u64) -> Checked {
     }
     for job in 0..RACES {
         let mut worker = vec![begin_to_wait(cluster, &queue)?];
-        let apart = cluster.random().time(Duration::ZERO, RACE);
-        cluster.run(apart)?;
+        let gap = cluster.random().time(Duration::ZERO, RACE);
+        cluster.run(gap)?;
         one_job(cluster, &queue, job, &mut worker)?;
     }
     read_stream(cluster, &format!("log{round}"))
@@ -114,26 +114,29 @@ fn calls(cluster: &mut StoreCluster, words: &[&str]) -> Result<(ClientId, NodeId
     let client = cluster.client(node);
     match cluster.call(client, &Call::new(words)) {
         true => Ok((client, node)),
-        false => fails("Liveness", format!("{node} takes no clients")),
+        false => fails("Liveness", format!("{node} accepts no clients")),
     }
 }
 
 /// Migrates the slot to the other group.
 fn move_slot(cluster: &mut StoreCluster, slot: Slot, round: u64) -> Checked {
-    let Some(known) = cluster.configuration() else {
+    let Some(configuration) = cluster.configuration() else {
         return fails("Liveness", "there is no configuration".to_owned());
     };
-    let to = known.groups().map(|(group, _)| group).find(|group| known.owner(slot) != Some(*group));
+    let to = configuration
+        .groups()
+        .map(|(group, _)| group)
+        .find(|group| configuration.owner(slot) != Some(*group));
     let Some(to) = to else { return fails("Liveness", "there is one group".to_owned()) };
     let parts = vec![([slot].into_iter().collect(), to)];
-    let op = Op::Plan { at: Some(known.epoch()), parts };
+    let op = Op::Plan { at: Some(configuration.epoch()), parts };
     let write = ownership::tell(&Told::Decide { op });
     let leader = cluster.leader_of(CONTROLLER).unwrap_or(NodeId(1));
     let now = cluster.log_time_in(CONTROLLER, leader).unwrap_or(LogTime(0));
     let write = stamped(&write, Session::default(), Seq(round + 1), now);
     cluster.ask_of(Target::Group(CONTROLLER), leader, Ask::Write(write));
     let has_moved = |cluster: &mut StoreCluster| {
-        cluster.configuration().is_some_and(|known| known.owner(slot) == Some(to))
+        cluster.configuration().is_some_and(|configuration| configuration.owner(slot) == Some(to))
     };
     match cluster.run_until(cluster.now() + DONE_WITHIN, has_moved)? {
         true => Ok(()),
@@ -148,15 +151,16 @@ fn crash_leader(
     slot: Slot,
     workers: &mut Vec<(ClientId, NodeId)>,
 ) -> Checked {
-    let led = group_of(cluster, slot).and_then(|group| Some((group, cluster.leader_of(group)?)));
-    let Some((group, leader)) = led else {
-        return fails("Liveness", format!("nobody leads the group of {slot:?}"));
+    let led_group =
+        group_of(cluster, slot).and_then(|group| Some((group, cluster.leader_of(group)?)));
+    let Some((group, leader)) = led_group else {
+        return fails("Liveness", format!("no leader in the group of {slot:?}"));
     };
     cluster.crash(leader, Crash::LoseAll);
     workers.retain(|(_, node)| *node != leader);
-    let other_leads = |cluster: &mut StoreCluster| cluster.leader_of(group).is_some();
-    if !cluster.run_until(cluster.now() + DONE_WITHIN, other_leads)? {
-        return fails("Liveness", format!("nobody leads {group}"));
+    let has_leader = |cluster: &mut StoreCluster| cluster.leader_of(group).is_some();
+    if !cluster.run_until(cluster.now() + DONE_WITHIN, has_leader)? {
+        return fails("Liveness", format!("no leader in {group}"));
     }
     cluster.start(leader).map_err(|error| Violation::new("A node starts after a crash", error))
 }
@@ -170,25 +174,30 @@ fn one_job(
 ) -> Checked {
     let nodes = cluster.running();
     let node = cluster.random().pick(&nodes).copied().unwrap_or(nodes[0]);
-    let (giver, job) = (cluster.client(node), job.to_string());
-    cluster.call(giver, &Call::new(&["RPUSH", queue, &job]));
+    let (producer, job) = (cluster.client(node), job.to_string());
+    cluster.call(producer, &Call::new(&["RPUSH", queue, &job]));
     let (first, _) = workers.remove(0);
-    let is_taken = |cluster: &mut StoreCluster| cluster.is_free(first) && cluster.is_free(giver);
-    let in_time = cluster.run_until(cluster.now() + TAKEN_WITHIN, is_taken)?;
-    for ended in cluster.take_ended().into_iter().filter(|ended| ended.client != giver) {
-        if ended.client != first {
-            let seen = format!("job {job} of {queue} goes to {:?}, not {first:?}", ended.client);
-            return fails("Who has waited longest is served first", seen);
+    let is_delivered =
+        |cluster: &mut StoreCluster| cluster.is_free(first) && cluster.is_free(producer);
+    let in_time = cluster.run_until(cluster.now() + TAKEN_WITHIN, is_delivered)?;
+    for completed in
+        cluster.take_ended().into_iter().filter(|completed| completed.client != producer)
+    {
+        if completed.client != first {
+            let message =
+                format!("job {job} of {queue} goes to {:?}, not {first:?}", completed.client);
+            return fails("Blocked clients are served in FIFO order", message);
         }
         let expected = [queue, &job].map(|word| Reply::Bulk(word.to_owned().into()));
-        if ended.reply() != Some(&Reply::Array(expected.to_vec())) {
-            let seen = format!("{first:?} waits for job {job} of {queue}, and gets {ended:?}");
-            return fails("Every job is taken once", seen);
+        if completed.reply() != Some(&Reply::Array(expected.to_vec())) {
+            let message =
+                format!("{first:?} waits for job {job} of {queue}, and gets {completed:?}");
+            return fails("Every job is delivered once", message);
         }
     }
     match in_time {
         true => Ok(()),
-        false => fails("Liveness", format!("nobody takes job {job} of {queue}")),
+        false => fails("Liveness", format!("no client receives job {job} of {queue}")),
     }
 }
 
@@ -198,15 +207,15 @@ fn read_stream(cluster: &mut StoreCluster, stream: &str) -> Checked {
     calls(cluster, &["XREAD", "BLOCK", "0", "STREAMS", stream, &ENTRIES.to_string()])?;
     for entry in 1..=ENTRIES {
         let words = ["XADD", stream, &format!("{entry}-0"), "field", "value"];
-        let (giver, _) = calls(cluster, &words)?;
-        let apart = cluster.random().time(Duration::ZERO, RACE);
-        cluster.run(apart)?;
+        let (producer, _) = calls(cluster, &words)?;
+        let gap = cluster.random().time(Duration::ZERO, RACE);
+        cluster.run(gap)?;
         let words = ["XREAD", "BLOCK", "0", "STREAMS", stream, &(entry - 1).to_string()];
         let (reader, _) = calls(cluster, &words)?;
-        let has_heard =
-            |cluster: &mut StoreCluster| cluster.is_free(reader) && cluster.is_free(giver);
-        if !cluster.run_until(cluster.now() + TAKEN_WITHIN, has_heard)? {
-            return fails("Liveness", format!("nobody is told of entry {entry} of {stream}"));
+        let has_replies =
+            |cluster: &mut StoreCluster| cluster.is_free(reader) && cluster.is_free(producer);
+        if !cluster.run_until(cluster.now() + TAKEN_WITHIN, has_replies)? {
+            return fails("Liveness", format!("no client is woken by entry {entry} of {stream}"));
         }
     }
     Ok(())

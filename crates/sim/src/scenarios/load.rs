@@ -17,7 +17,7 @@ use kontiki_resp::Reply;
 use kontiki_types::{Instant, NodeId};
 
 use crate::invariants::{Checked, Violation};
-use crate::store_cluster::{Call, ClientId, Ended, StoreCluster};
+use crate::store_cluster::{Call, ClientId, CompletedCall, StoreCluster};
 
 const COUNTERS: u64 = 3;
 const LISTS: u64 = 2;
@@ -98,15 +98,15 @@ pub struct Load {
 /// The name of the property that this workload checks.
 pub const LOST: &str = "Acknowledged writes are kept, each applied once";
 
-fn fails(seen: String) -> Violation {
-    Violation::new(LOST, seen)
+fn fails(message: String) -> Violation {
+    Violation::new(LOST, message)
 }
 
 impl Load {
     /// Creates `count` clients, spread over the running nodes.
     pub fn new(cluster: &mut StoreCluster, count: usize) -> Self {
         let nodes = cluster.running();
-        let clients = (0..count).map(|at| cluster.client(nodes[at % nodes.len()])).collect();
+        let clients = (0..count).map(|index| cluster.client(nodes[index % nodes.len()])).collect();
         Self {
             clients,
             asks: BTreeMap::new(),
@@ -162,23 +162,23 @@ impl Load {
         }
         match self.asks.len() {
             0 => Ok(()),
-            left => Err(Violation::new(
+            pending => Err(Violation::new(
                 "Every call is answered",
-                format!("{left} are not, {time:?} after the last was sent"),
+                format!("{pending} are not, {time:?} after the last was sent"),
             )),
         }
     }
 
     fn send(&mut self, cluster: &mut StoreCluster) {
-        for at in 0..self.clients.len() {
-            let client = self.clients[at];
+        for index in 0..self.clients.len() {
+            let client = self.clients[index];
             if self.asks.contains_key(&client) {
                 continue;
             }
-            let ask = self.next_ask(cluster);
-            let call = self.call(client, &ask);
+            let request = self.next_ask(cluster);
+            let call = self.call(client, &request);
             if cluster.call(client, &call) {
-                self.asks.insert(client, ask);
+                self.asks.insert(client, request);
             } else {
                 let running = cluster.running();
                 if let Some(&node) = cluster.random().pick(&running) {
@@ -205,8 +205,8 @@ impl Load {
         }
     }
 
-    fn call(&self, client: ClientId, ask: &Ask) -> Call {
-        match ask {
+    fn call(&self, client: ClientId, request: &Ask) -> Call {
+        match request {
             Ask::Raise { counter, .. } => Call::new(&["INCR", &counter_key(*counter)]),
             Ask::Append { list, token } => Call::new(&["APPEND", list, token]),
             Ask::Pair { list, first, second } => {
@@ -222,8 +222,8 @@ impl Load {
     }
 
     fn collect_replies(&mut self, cluster: &mut StoreCluster) -> Checked {
-        for ended in cluster.take_ended() {
-            self.book(&ended)?;
+        for completed in cluster.take_ended() {
+            self.book(&completed)?;
         }
         Ok(())
     }
@@ -232,65 +232,73 @@ impl Load {
     ///
     /// # Errors
     /// The reply is invalid.
-    pub fn book(&mut self, ended: &Ended) -> Checked {
-        let Some(ask) = self.asks.remove(&ended.client) else { return Ok(()) };
-        if ended.is_unknown() {
+    pub fn book(&mut self, completed: &CompletedCall) -> Checked {
+        let Some(request) = self.asks.remove(&completed.client) else { return Ok(()) };
+        if completed.is_unknown() {
             self.unknown += 1;
-        } else if ended.error().is_some() {
+        } else if completed.error().is_some() {
             self.refused += 1;
         } else {
             self.acknowledged += 1;
-            if let Some(last) = self.last_success.replace(ended.at) {
-                self.longest_gap = self.longest_gap.max(ended.at.since(last));
+            if let Some(last) = self.last_success.replace(completed.at) {
+                self.longest_gap = self.longest_gap.max(completed.at.since(last));
             }
         }
-        match ask {
-            Ask::Raise { counter, above } => self.raised(ended, counter, above, ended.reply()),
+        match request {
+            Ask::Raise { counter, above } => {
+                self.raised(completed, counter, above, completed.reply())
+            }
             Ask::Append { list, token } => {
-                let fate = fate(ended.reply(), ended.is_unknown())?;
-                self.appended(list, token, fate);
+                let outcome = fate(completed.reply(), completed.is_unknown())?;
+                self.appended(list, token, outcome);
                 Ok(())
             }
             Ask::Pair { list, first, second } => {
                 self.pairs.insert(second.clone(), first.clone());
-                for (at, token) in [first, second].into_iter().enumerate() {
-                    let reply = ended.replies.get(at);
+                for (index, token) in [first, second].into_iter().enumerate() {
+                    let reply = completed.replies.get(index);
                     let unknown =
                         matches!(reply, Some(Reply::Error(line)) if line.starts_with(b"UNKNOWN"));
-                    let fate = fate(reply, unknown)?;
-                    self.appended(list.clone(), token, fate);
+                    let outcome = fate(reply, unknown)?;
+                    self.appended(list.clone(), token, outcome);
                 }
                 Ok(())
             }
             Ask::Both { counter, above, list, token } => {
-                let (first, second) = match ended.reply() {
+                let (first, second) = match completed.reply() {
                     Some(Reply::Array(replies)) => (replies.first(), replies.get(1)),
-                    _ => (ended.reply(), ended.reply()),
+                    _ => (completed.reply(), completed.reply()),
                 };
-                self.raised(ended, counter, above, first)?;
-                let fate = fate(second, ended.is_unknown())?;
-                self.appended(list, token, fate);
+                self.raised(completed, counter, above, first)?;
+                let outcome = fate(second, completed.is_unknown())?;
+                self.appended(list, token, outcome);
                 Ok(())
             }
             Ask::Set { number } => {
-                let register = self.registers.entry(ended.client).or_default();
-                if ended.is_unknown() {
+                let register = self.registers.entry(completed.client).or_default();
+                if completed.is_unknown() {
                     register.unknown.insert(number);
-                } else if ended.error().is_none() {
+                } else if completed.error().is_none() {
                     register.acknowledged = number;
                 }
                 Ok(())
             }
-            Ask::Get => match ended.reply() {
+            Ask::Get => match completed.reply() {
                 Some(Reply::Error(_)) | None => Ok(()),
-                Some(reply) => self.check_register(ended.client, reply),
+                Some(reply) => self.check_register(completed.client, reply),
             },
         }
     }
 
-    fn raised(&mut self, ended: &Ended, at: u64, above: i64, reply: Option<&Reply>) -> Checked {
-        let counter = self.counters.entry(at).or_default();
-        if ended.is_unknown() {
+    fn raised(
+        &mut self,
+        completed: &CompletedCall,
+        index: u64,
+        above: i64,
+        reply: Option<&Reply>,
+    ) -> Checked {
+        let counter = self.counters.entry(index).or_default();
+        if completed.is_unknown() {
             counter.unknown += 1;
             return Ok(());
         }
@@ -299,22 +307,22 @@ impl Load {
                 counter.acknowledged += 1;
                 counter.highest = counter.highest.max(value);
                 if !counter.answered.insert(value) {
-                    return Err(fails(format!("counter {at} was raised to {value} twice")));
+                    return Err(fails(format!("counter {index} was incremented to {value} twice")));
                 }
                 if value <= above {
                     return Err(fails(format!(
-                        "counter {at} was raised to {value} after {above} was answered"
+                        "counter {index} was incremented to {value} after {above} was answered"
                     )));
                 }
                 Ok(())
             }
             Some(Reply::Error(_)) => Ok(()),
-            other => Err(fails(format!("INCR is answered by {other:?}"))),
+            other => Err(fails(format!("INCR returns {other:?}"))),
         }
     }
 
-    fn appended(&mut self, list: String, token: String, fate: AppendOutcome) {
-        self.lists.entry(list).or_default().insert(token, fate);
+    fn appended(&mut self, list: String, token: String, outcome: AppendOutcome) {
+        self.lists.entry(list).or_default().insert(token, outcome);
     }
 
     /// Reads all keys through `node` and compares them with the expected state. Only the lists of
@@ -324,9 +332,9 @@ impl Load {
     /// A write was lost or duplicated, or a key cannot be read within 30 s.
     pub fn verify(&mut self, cluster: &mut StoreCluster, node: NodeId, chapters: u64) -> Checked {
         let reader = cluster.client(node);
-        for at in 0..COUNTERS {
-            let value = self.read(cluster, reader, &counter_key(at))?;
-            self.check_counter(at, &value)?;
+        for index in 0..COUNTERS {
+            let value = self.read(cluster, reader, &counter_key(index))?;
+            self.check_counter(index, &value)?;
         }
         for client in self.clients.clone() {
             let value = self.read(cluster, reader, &register_key(client))?;
@@ -356,32 +364,32 @@ impl Load {
                 cluster.run(SLICE)?;
             }
             let mut answer = None;
-            for ended in cluster.take_ended() {
-                if ended.client == reader {
-                    answer = ended.reply().cloned();
+            for completed in cluster.take_ended() {
+                if completed.client == reader {
+                    answer = completed.reply().cloned();
                 } else {
-                    self.book(&ended)?;
+                    self.book(&completed)?;
                 }
             }
             match answer {
                 Some(Reply::Error(_)) | None if cluster.now() < end => {}
                 Some(reply) if !matches!(reply, Reply::Error(_)) => return Ok(reply),
                 _ => {
-                    let seen = format!("{key} cannot be read within {READ_TIMEOUT:?}");
-                    return Err(Violation::new("A majority serves", seen));
+                    let message = format!("{key} cannot be read within {READ_TIMEOUT:?}");
+                    return Err(Violation::new("A majority serves", message));
                 }
             }
         }
     }
 
-    fn check_counter(&self, at: u64, value: &Reply) -> Checked {
-        let Some(counter) = self.counters.get(&at) else { return Ok(()) };
+    fn check_counter(&self, index: u64, value: &Reply) -> Checked {
+        let Some(counter) = self.counters.get(&index) else { return Ok(()) };
         let value = number(value).unwrap_or(0);
         let (low, high) = (counter.acknowledged, counter.acknowledged + counter.unknown);
         if (low..=high).contains(&value) {
             return Ok(());
         }
-        Err(fails(format!("counter {at} is {value}, and should be from {low} to {high}")))
+        Err(fails(format!("counter {index} is {value}, and should be from {low} to {high}")))
     }
 
     fn check_register(&self, client: ClientId, value: &Reply) -> Checked {
@@ -391,24 +399,26 @@ impl Load {
             return Ok(());
         }
         Err(fails(format!(
-            "{client:?} was told that its register is {}, and it is {value}",
+            "{client:?} has an acknowledged register value of {}, but reads {value}",
             register.acknowledged
         )))
     }
 
     fn check_list(&self, list: &str, value: &Reply) -> Checked {
-        let Some(fates) = self.lists.get(list) else { return Ok(()) };
+        let Some(outcomes) = self.lists.get(list) else { return Ok(()) };
         let bytes: &[u8] = match value {
             Reply::Bulk(bytes) => bytes,
             _ => &[],
         };
         let text = String::from_utf8_lossy(bytes);
-        let mut found = BTreeMap::new();
+        let mut offsets = BTreeMap::new();
         let mut end = 0;
         for token in text.split_inclusive(';') {
             end += token.len() as i64;
-            match fates.get(token) {
-                None => return Err(fails(format!("{list} has {token:?}, which nobody appended"))),
+            match outcomes.get(token) {
+                None => {
+                    return Err(fails(format!("{list} has {token:?}, which was never appended")));
+                }
                 Some(AppendOutcome::Refused) => {
                     return Err(fails(format!("{list} has {token:?}, which was refused")));
                 }
@@ -419,17 +429,18 @@ impl Load {
                 }
                 Some(AppendOutcome::Acknowledged(_) | AppendOutcome::Unknown) => {}
             }
-            if found.insert(token, end).is_some() {
+            if offsets.insert(token, end).is_some() {
                 return Err(fails(format!("{list} has {token:?} twice")));
             }
             if let Some(first) = self.pairs.get(token)
-                && !found.contains_key(first.as_str())
+                && !offsets.contains_key(first.as_str())
             {
                 return Err(fails(format!("{list} has {token:?} and not {first:?} before it")));
             }
         }
-        for (token, fate) in fates {
-            if matches!(fate, AppendOutcome::Acknowledged(_)) && !found.contains_key(token.as_str())
+        for (token, outcome) in outcomes {
+            if matches!(outcome, AppendOutcome::Acknowledged(_))
+                && !offsets.contains_key(token.as_str())
             {
                 return Err(fails(format!("{list} lacks {token:?}, which was acknowledged")));
             }
@@ -445,12 +456,12 @@ fn fate(reply: Option<&Reply>, is_unknown: bool) -> Result<AppendOutcome, Violat
         _ if is_unknown => Ok(AppendOutcome::Unknown),
         Some(&Reply::Integer(length)) => Ok(AppendOutcome::Acknowledged(length)),
         Some(Reply::Error(_)) => Ok(AppendOutcome::Refused),
-        other => Err(fails(format!("APPEND is answered by {other:?}"))),
+        other => Err(fails(format!("APPEND returns {other:?}"))),
     }
 }
 
-fn counter_key(at: u64) -> String {
-    format!("counter:{at}")
+fn counter_key(index: u64) -> String {
+    format!("counter:{index}")
 }
 
 fn register_key(client: ClientId) -> String {

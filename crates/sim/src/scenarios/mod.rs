@@ -1,15 +1,20 @@
 //! Targeted fault scenarios, with their workloads and final checks.
 
 mod blocking;
+#[doc(hidden)]
+mod compat;
 mod load;
 mod power_loss;
 mod random_faults;
 mod registers;
 mod upgrade;
 
-pub use blocking::Waiting;
+pub use blocking::BlockedClients;
 pub use load::{LOST, Load};
-pub use power_loss::{Forgets, PowerLoss, Survived};
-pub use random_faults::Trouble;
+pub use power_loss::{DataLoss, PowerLoss, PowerLossStats};
+pub use random_faults::RandomFaults;
 pub use registers::Registers;
 pub use upgrade::Upgrade;
+
+#[doc(hidden)]
+pub use compat::*;

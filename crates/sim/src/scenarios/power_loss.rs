@@ -20,12 +20,12 @@ pub struct PowerLoss {
     /// Whether syncs are no-ops, as an injected bug.
     pub sync_taken_out: bool,
     /// The effect of a power loss on unsynced data.
-    pub forgets: Forgets,
+    pub forgets: DataLoss,
 }
 
 /// The effect of a power loss on unsynced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Forgets {
+pub enum DataLoss {
     /// All unsynced data is lost.
     Everything,
     /// Each crash loses either all unsynced data or a random part, which may tear pages.
@@ -34,7 +34,7 @@ pub enum Forgets {
 
 /// Statistics of a successful run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Survived {
+pub struct PowerLossStats {
     /// The number of power losses.
     pub rounds: u64,
     /// The number of successful calls.
@@ -52,7 +52,7 @@ impl PowerLoss {
     ///
     /// # Errors
     /// A write was lost, or another property was violated.
-    pub fn run(&self, seed: u64) -> Result<Survived, Violation> {
+    pub fn run(&self, seed: u64) -> Result<PowerLossStats, Violation> {
         let group = GroupConfig { log_keep_bytes: 96 << 10, ..GroupConfig::default() };
         let config = StoreConfig { group, ..StoreConfig::default() };
         let mut cluster = StoreCluster::new(config, seed);
@@ -69,8 +69,8 @@ impl PowerLoss {
             load.next_chapter();
             self.load_with_trouble(&mut cluster, &mut load)?;
             for &node in &nodes {
-                let how = self.crash(&mut cluster);
-                cluster.crash(node, how);
+                let crash = self.crash(&mut cluster);
+                cluster.crash(node, crash);
             }
             self.restart(&mut cluster)?;
             let reader = nodes[(round % nodes.len() as u64) as usize];
@@ -78,7 +78,7 @@ impl PowerLoss {
         }
         load.finish(&mut cluster, Duration::from_secs(20))?;
         load.verify(&mut cluster, nodes[0], u64::MAX)?;
-        Ok(Survived {
+        Ok(PowerLossStats {
             rounds: self.rounds,
             acknowledged: load.acknowledged,
             unknown: load.unknown,
@@ -98,9 +98,9 @@ impl PowerLoss {
         let time = cluster.random().time(Duration::from_millis(5), Duration::from_millis(150));
         if cluster.random().chance(250) {
             load.run(cluster, time)?;
-            let how = self.crash(cluster);
+            let crash = self.crash(cluster);
             if let Some(&node) = cluster.random().pick(&nodes) {
-                cluster.crash(node, how);
+                cluster.crash(node, crash);
                 let time =
                     cluster.random().time(Duration::from_millis(1), Duration::from_millis(600));
                 load.run(cluster, time)?;
@@ -114,19 +114,19 @@ impl PowerLoss {
     }
 
     fn restart(&self, cluster: &mut StoreCluster) -> Result<(), Violation> {
-        let again = cluster.random().chance(150);
+        let crashes_again = cluster.random().chance(150);
         for node in cluster.node_ids() {
             self.start(cluster, node)?;
             let pause = cluster.random().time(Duration::ZERO, Duration::from_millis(60));
             cluster.run(pause)?;
         }
-        if again {
+        if crashes_again {
             // Lose power again, before or just after the nodes elect a leader.
             let pause = cluster.random().time(Duration::ZERO, Duration::from_millis(500));
             cluster.run(pause)?;
             for node in cluster.node_ids() {
-                let how = self.crash(cluster);
-                cluster.crash(node, how);
+                let crash = self.crash(cluster);
+                cluster.crash(node, crash);
             }
             for node in cluster.node_ids() {
                 self.start(cluster, node)?;
@@ -148,8 +148,8 @@ impl PowerLoss {
     fn crash(&self, cluster: &mut StoreCluster) -> Crash {
         let random = cluster.random();
         match self.forgets {
-            Forgets::EverythingOrParts if random.chance(500) => Crash::Seed(random.number()),
-            Forgets::EverythingOrParts | Forgets::Everything => Crash::LoseAll,
+            DataLoss::EverythingOrParts if random.chance(500) => Crash::Seed(random.number()),
+            DataLoss::EverythingOrParts | DataLoss::Everything => Crash::LoseAll,
         }
     }
 }

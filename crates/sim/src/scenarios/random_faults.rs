@@ -11,7 +11,7 @@ use crate::store_cluster::StoreCluster;
 
 /// The enabled kinds of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trouble {
+pub struct RandomFaults {
     /// Power loss and restart of nodes.
     pub crashes: bool,
     /// Symmetric and asymmetric network partitions.
@@ -24,7 +24,7 @@ pub struct Trouble {
     pub bad_network: bool,
 }
 
-impl Trouble {
+impl RandomFaults {
     /// Enables all kinds of faults.
     pub const fn all() -> Self {
         Self { crashes: true, partitions: true, pauses: true, clocks: true, bad_network: true }
@@ -37,33 +37,35 @@ impl Trouble {
     pub fn strike(&self, cluster: &mut StoreCluster) -> Checked {
         let nodes = cluster.node_ids();
         let random = cluster.random();
-        let (Some(&one), Some(&two)) = (random.pick(&nodes), random.pick(&nodes)) else {
+        let (Some(&node_a), Some(&node_b)) = (random.pick(&nodes), random.pick(&nodes)) else {
             return Ok(());
         };
         match random.below(10) {
             0 | 1 if self.crashes => {
                 let crash =
                     if random.chance(500) { Crash::LoseAll } else { Crash::Seed(random.number()) };
-                cluster.crash(one, crash);
+                cluster.crash(node_a, crash);
             }
-            2 | 3 if self.crashes => return start(cluster, one),
-            4 if self.partitions && one != two => cluster.network().cut_one_way(one, two),
+            2 | 3 if self.crashes => return start(cluster, node_a),
+            4 if self.partitions && node_a != node_b => {
+                cluster.network().cut_one_way(node_a, node_b)
+            }
             5 if self.partitions => {
-                let others: Vec<_> = nodes.into_iter().filter(|&node| node != one).collect();
-                cluster.network().partition(&[vec![one], others]);
+                let others: Vec<_> = nodes.into_iter().filter(|&node| node != node_a).collect();
+                cluster.network().partition(&[vec![node_a], others]);
             }
             6 | 7 if self.partitions => cluster.network().heal(),
             8 if self.pauses => {
                 let time = random.time(Duration::from_millis(20), Duration::from_secs(2));
-                cluster.pause(one, time);
+                cluster.pause(node_a, time);
             }
             8 if self.clocks => {
-                let ahead = random.below(7_200_000).cast_signed() - 3_600_000;
-                cluster.set_wall_clock(one, ahead);
+                let offset_ms = random.below(7_200_000).cast_signed() - 3_600_000;
+                cluster.set_wall_clock(node_a, offset_ms);
             }
             9 if self.clocks && random.chance(500) => {
-                let ahead = random.below(7_200_000).cast_signed() - 3_600_000;
-                cluster.set_wall_clock(one, ahead);
+                let offset_ms = random.below(7_200_000).cast_signed() - 3_600_000;
+                cluster.set_wall_clock(node_a, offset_ms);
             }
             9 if self.bad_network => {
                 let quality =

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::history::{History, Operation, Outcome, Request};
 use crate::invariants::{Checked, Violation};
 use crate::linearizability::{Budget, Verdict, check};
-use crate::store_cluster::{Call, ClientId, Ended, StoreCluster};
+use crate::store_cluster::{Call, ClientId, CompletedCall, StoreCluster};
 
 const KEYS: u64 = 3;
 
@@ -23,7 +23,7 @@ impl Registers {
     /// Creates `count` clients, spread over the running nodes.
     pub fn new(cluster: &mut StoreCluster, count: usize) -> Self {
         let nodes = cluster.running();
-        let clients = (0..count).map(|at| cluster.client(nodes[at % nodes.len()])).collect();
+        let clients = (0..count).map(|index| cluster.client(nodes[index % nodes.len()])).collect();
         Self { clients, asks: BTreeMap::new(), history: History::default(), next_value: 1 }
     }
 
@@ -39,8 +39,8 @@ impl Registers {
     pub fn run(&mut self, cluster: &mut StoreCluster, time: Duration) -> Checked {
         let end = cluster.now() + time;
         while cluster.now() < end {
-            for at in 0..self.clients.len() {
-                let client = self.clients[at];
+            for index in 0..self.clients.len() {
+                let client = self.clients[index];
                 if !self.asks.contains_key(&client) && cluster.random().chance(100) {
                     self.send(cluster, client);
                 }
@@ -72,9 +72,9 @@ impl Registers {
     }
 
     fn collect_replies(&mut self, cluster: &mut StoreCluster) {
-        for ended in cluster.take_ended() {
-            let Some(words) = self.asks.remove(&ended.client) else { continue };
-            self.history.push(operation(&words, &ended));
+        for completed in cluster.take_ended() {
+            let Some(words) = self.asks.remove(&completed.client) else { continue };
+            self.history.push(operation(&words, &completed));
         }
     }
 
@@ -89,8 +89,8 @@ impl Registers {
             self.collect_replies(cluster);
         }
         if !self.asks.is_empty() {
-            let seen = format!("{} calls have no end", self.asks.len());
-            return Err(Violation::new("Calls end", seen));
+            let message = format!("{} calls did not complete", self.asks.len());
+            return Err(Violation::new("Calls complete", message));
         }
         match check(&self.history, &Budget::default()) {
             Verdict::Linearizable(_) => Ok(()),
@@ -104,13 +104,13 @@ impl Registers {
     }
 }
 
-fn operation(words: &[String], ended: &Ended) -> Operation {
+fn operation(words: &[String], completed: &CompletedCall) -> Operation {
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     Operation {
-        client: ended.client.0,
+        client: completed.client.0,
         request: Request::command(&words),
-        call: ended.asked.0 * NANOS,
-        outcome: Outcome::of(ended.reply().cloned(), ended.at.0 * NANOS),
+        call: completed.asked.0 * NANOS,
+        outcome: Outcome::of(completed.reply().cloned(), completed.at.0 * NANOS),
     }
 }
 

@@ -25,8 +25,8 @@ const RISES_WITHIN: Duration = Duration::from_secs(5);
 
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 
-fn fails<T>(seen: String) -> Result<T, Violation> {
-    Err(Violation::new("A store rises when all nodes can follow", seen))
+fn fails<T>(message: String) -> Result<T, Violation> {
+    Err(Violation::new("The cluster version rises once all nodes support it", message))
 }
 
 impl Upgrade {
@@ -46,10 +46,10 @@ impl Upgrade {
         let mut nodes = cluster.node_ids();
         let first = cluster.random().below(nodes.len() as u64) as usize;
         nodes.rotate_left(first);
-        for (at, &node) in nodes.iter().enumerate() {
+        for (index, &node) in nodes.iter().enumerate() {
             run(&mut cluster, &mut load, 400)?;
             change(&mut cluster, &mut load, node, ClusterVersion::NEWEST)?;
-            if at + 1 == nodes.len() {
+            if index + 1 == nodes.len() {
                 break;
             }
             run(&mut cluster, &mut load, 800)?;
@@ -64,15 +64,17 @@ impl Upgrade {
         let end = cluster.now() + RISES_WITHIN;
         while write(&mut cluster, &mut load, nodes[0])?.is_some() {
             if cluster.now() >= end {
-                return fails(format!("hashes are still refused {RISES_WITHIN:?} after the last"));
+                return fails(format!(
+                    "hashes are still rejected {RISES_WITHIN:?} after the last upgrade"
+                ));
             }
             run(&mut cluster, &mut load, 100)?;
         }
         // Restart each node again. After a long downtime, it catches up by snapshot.
         for &node in &nodes {
             change(&mut cluster, &mut load, node, ClusterVersion::NEWEST)?;
-            if let Some(refusal) = write(&mut cluster, &mut load, node)? {
-                return fails(format!("{node} refuses a hash again: {refusal}"));
+            if let Some(error) = write(&mut cluster, &mut load, node)? {
+                return fails(format!("{node} refuses a hash again: {error}"));
             }
         }
         load.finish(&mut cluster, Duration::from_secs(20))?;
@@ -81,7 +83,7 @@ impl Upgrade {
         cluster.crash(nodes[0], Crash::LoseAll);
         cluster.set_version(nodes[0], ClusterVersion::FIRST);
         match cluster.start(nodes[0]) {
-            Ok(()) => fails(format!("{} can go back to the older version", nodes[0])),
+            Ok(()) => fails(format!("{} can be downgraded after the upgrade", nodes[0])),
             Err(_) => Ok(()),
         }
     }
@@ -100,8 +102,8 @@ fn change(
     newest: ClusterVersion,
 ) -> Checked {
     let random = cluster.random();
-    let how = if random.chance(500) { Crash::LoseAll } else { Crash::Seed(random.number()) };
-    cluster.crash(node, how);
+    let crash = if random.chance(500) { Crash::LoseAll } else { Crash::Seed(random.number()) };
+    cluster.crash(node, crash);
     cluster.set_version(node, newest);
     run(cluster, load, 1500)?;
     cluster.start(node).map_err(|error| Violation::new("A node starts after a crash", error))
@@ -110,8 +112,10 @@ fn change(
 /// Checks that `node` rejects hash commands and names the reason, since an old node remains.
 fn is_refused(cluster: &mut StoreCluster, load: &mut Load, node: NodeId) -> Checked {
     match write(cluster, load, node)? {
-        Some(refusal) if refusal.contains("level") => Ok(()),
-        other => fails(format!("{node} answers {other:?} to a hash, and not all can follow")),
+        Some(error) if error.contains("level") => Ok(()),
+        other => fails(format!(
+            "{node} answers {other:?} to a hash command, although an old node remains"
+        )),
     }
 }
 
@@ -127,13 +131,13 @@ fn write(
     }
     let end = cluster.now() + ANSWERS_WITHIN;
     cluster.run_until(end, |cluster| cluster.is_free(client))?;
-    let mut refusal = Some("no answer".to_owned());
-    for ended in cluster.take_ended() {
-        match ended.client == client {
-            true if ended.reply().is_some() => refusal = ended.error(),
+    let mut error = Some("no answer".to_owned());
+    for completed in cluster.take_ended() {
+        match completed.client == client {
+            true if completed.reply().is_some() => error = completed.error(),
             true => {}
-            false => load.book(&ended)?,
+            false => load.book(&completed)?,
         }
     }
-    Ok(refusal)
+    Ok(error)
 }

@@ -61,8 +61,8 @@ struct ScriptBase<'a> {
 
 impl Base for ScriptBase<'_> {
     fn look(&self, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
-        let looked = self.machine.look(look).map_err(|error| self.trouble.set(Some(error)));
-        looked.is_ok()
+        let result = self.machine.look(look).map_err(|error| self.trouble.set(Some(error)));
+        result.is_ok()
     }
 }
 
@@ -89,9 +89,9 @@ impl ApplyStage {
         if let Some(last) = bytes.last_mut() {
             *last ^= 1;
         }
-        let at = store.applied();
+        let applied = store.applied();
         store
-            .commit(&mut vec![(name, Some(bytes.into()))], at)
+            .commit(&mut vec![(name, Some(bytes.into()))], applied)
             .map_err(|error| error.to_string())?;
         let machine = kontiki_apply::machine(store).map_err(|error| error.to_string())?;
         self.stage.machines_mut().insert(group, machine);
@@ -183,12 +183,15 @@ impl ApplyStage {
 
     /// Simulates an old release, which stops at an entry that needs a higher cluster version.
     fn knows(&self, group: GroupId, batch: &[(LogId, Option<Bytes>)]) -> Result<(), Trouble> {
-        let needs = |payload: &Bytes| level_of(payload).unwrap_or(ClusterVersion::NEWEST);
-        let is_unknown =
-            |payload: &Bytes| self.newest < ClusterVersion::NEWEST && needs(payload) > self.newest;
+        let required_version =
+            |payload: &Bytes| level_of(payload).unwrap_or(ClusterVersion::NEWEST);
+        let is_unknown = |payload: &Bytes| {
+            self.newest < ClusterVersion::NEWEST && required_version(payload) > self.newest
+        };
         let unknown = batch.iter().find(|(_, payload)| payload.as_ref().is_some_and(is_unknown));
         let Some((id, _)) = unknown else { return Ok(()) };
-        let reason = format!("a version of level {} does not know entry {id}", self.newest);
+        let reason =
+            format!("a release with cluster version {} cannot apply entry {id}", self.newest);
         Err(Trouble { group, reason, kind: TroubleKind::Failure })
     }
 
@@ -199,11 +202,12 @@ impl ApplyStage {
                 Event::SnapshotInstalled { group, state: Some(_), .. } => {
                     self.snapshots_installed += 1;
                     let machine = self.stage.machines().get(*group);
-                    let steward = machine.and_then(|machine| machine.steward());
-                    let holdings = steward.and_then(|steward| owned_slots_of(steward).ok());
-                    let parts =
-                        holdings.map_or(0, |held| held.exports().len() + held.imports().len());
-                    output.installed_in_move += u64::from(parts > 0);
+                    let ownership = machine.and_then(|machine| machine.steward());
+                    let owned_slots =
+                        ownership.and_then(|ownership| owned_slots_of(ownership).ok());
+                    let migrations = owned_slots
+                        .map_or(0, |owned| owned.exports().len() + owned.imports().len());
+                    output.installed_in_move += u64::from(migrations > 0);
                 }
                 _ => {}
             }

@@ -9,7 +9,7 @@ use kontiki_types::{Index, Instant, LogId, Member, NodeId, Term};
 
 use super::shadow_log::{Change, ShadowLog};
 use crate::invariants::{
-    Checked, CommitByMajority, ElectionSafety, GroupLevel, LeaderAppendOnly, LeaderCompleteness,
+    Checked, CommitByMajority, ElectionSafety, GroupVersion, LeaderAppendOnly, LeaderCompleteness,
     Leading, LeaseExclusivity, LogMatching, StateMachineSafety, Violation, Votes,
 };
 
@@ -18,10 +18,10 @@ type ReplicaView = (Role, Term, Index, LogId);
 
 fn shadow<'a>(
     shadow_logs: &'a [ShadowLog],
-    places: &BTreeMap<Member, usize>,
+    log_indexes: &BTreeMap<Member, usize>,
     member: Member,
 ) -> Option<&'a ShadowLog> {
-    places.get(&member).and_then(|&place| shadow_logs.get(place))
+    log_indexes.get(&member).and_then(|&log_index| shadow_logs.get(log_index))
 }
 
 /// The invariant checkers and shadow logs of one group.
@@ -35,7 +35,7 @@ pub(super) struct Checks {
     votes: Votes,
     leases: LeaseExclusivity,
     state_machine_safety: StateMachineSafety,
-    pub(super) level: GroupLevel,
+    pub(super) level: GroupVersion,
     /// A shadow log for every member that ever existed, since its acknowledgements outlive it.
     shadow_logs: Vec<ShadowLog>,
     /// Each member's index among the shadow logs.
@@ -52,9 +52,9 @@ struct OpenReplica {
 }
 
 impl Checks {
-    /// Creates the checks for a group whose log starts after `begins`.
-    pub(super) fn beginning_after(begins: Index) -> Self {
-        let commit_by_majority = CommitByMajority::beginning_after(begins);
+    /// Creates the checks for a group whose log starts after `base`.
+    pub(super) fn beginning_after(base: Index) -> Self {
+        let commit_by_majority = CommitByMajority::beginning_after(base);
         Self { commit_by_majority, ..Self::default() }
     }
 
@@ -66,23 +66,23 @@ impl Checks {
         let member = shadow.member;
         self.commit_by_majority.stops(member);
         self.leader_append_only.stops(member);
-        let place = *self.places.entry(member).or_insert(self.shadow_logs.len());
-        self.here.insert(node, OpenReplica { member, place, seen: None });
-        let before = match self.shadow_logs.get_mut(place) {
-            Some(known) => Some(std::mem::replace(known, shadow)),
+        let log_index = *self.places.entry(member).or_insert(self.shadow_logs.len());
+        self.here.insert(node, OpenReplica { member, place: log_index, seen: None });
+        let before = match self.shadow_logs.get_mut(log_index) {
+            Some(existing) => Some(std::mem::replace(existing, shadow)),
             None => {
                 self.shadow_logs.push(shadow);
                 None
             }
         };
-        let Some(now) = self.shadow_logs.get(place) else { return Ok(()) };
+        let Some(now) = self.shadow_logs.get(log_index) else { return Ok(()) };
         now.vote(&mut self.votes)?;
         let Some(before) = before else { return Ok(()) };
         let lost = before.lost_in(now).map(|id| id.to_string());
         let lost = lost.or_else(|| before.forgotten_in(now).map(|state| format!("{state:?}")));
         let Some(lost) = lost else { return Ok(()) };
-        let seen = format!("{member} had {lost} on stable storage and has it no longer");
-        Err(Violation::new("What was synced is there after a restart", seen))
+        let message = format!("{member} had {lost} on stable storage, and has lost it");
+        Err(Violation::new("Synced data survives a restart", message))
     }
 
     /// Records that `node` stopped. Its durable log still counts towards quorums.
@@ -116,22 +116,23 @@ impl Checks {
             };
             let id = LogId::new(term, peer.matched);
             if !shadow.holds(id) {
-                let seen = format!("{} is taken to have {id} on disk, and has not", peer.member);
-                return Err(Violation::new("What is acknowledged is durable", seen));
+                let message =
+                    format!("{} is counted as having {id} on disk, but does not", peer.member);
+                return Err(Violation::new("Acknowledged entries are durable", message));
             }
         }
         Ok(())
     }
 
     pub(super) fn writes(&mut self, node: NodeId, change: Change) -> Checked {
-        let shadow = self.here.get(&node).and_then(|here| self.shadow_logs.get_mut(here.place));
+        let shadow = self.here.get(&node).and_then(|open| self.shadow_logs.get_mut(open.place));
         let Some(shadow) = shadow else { return Ok(()) };
         shadow.begin(change, &mut self.log_matching)
     }
 
     /// Records that the oldest in-flight batch is durable.
     pub(super) fn has_written(&mut self, node: NodeId) -> Checked {
-        let shadow = self.here.get(&node).and_then(|here| self.shadow_logs.get_mut(here.place));
+        let shadow = self.here.get(&node).and_then(|open| self.shadow_logs.get_mut(open.place));
         shadow.map_or(Ok(()), |shadow| shadow.end(&mut self.votes))
     }
 
@@ -143,22 +144,22 @@ impl Checks {
         id: LogId,
         content: u64,
     ) -> Checked {
-        let shadow = self.here.get(&node).and_then(|here| self.shadow_logs.get(here.place));
+        let shadow = self.here.get(&node).and_then(|open| self.shadow_logs.get(open.place));
         if let Some(shadow) = shadow.filter(|shadow| !shadow.holds(id)) {
-            let seen = format!("{} applies {id}, which its disk does not have", shadow.member);
-            return Err(Violation::new("What is applied is durable", seen));
+            let message = format!("{} applies {id}, which its disk does not have", shadow.member);
+            return Err(Violation::new("Applied entries are durable", message));
         }
         self.state_machine_safety.applies(before, id, content)
     }
 
     /// Checks the replica on `node`, if it has changed.
     pub(super) fn look(&mut self, node: NodeId, raft: &Raft<Bytes>) -> Checked {
-        let Some(here) = self.here.get_mut(&node) else { return Ok(()) };
-        let Some(shadow) = self.shadow_logs.get(here.place) else { return Ok(()) };
+        let Some(open) = self.here.get_mut(&node) else { return Ok(()) };
+        let Some(shadow) = self.shadow_logs.get(open.place) else { return Ok(()) };
         let (role, term, commit) = (raft.role(), raft.term(), raft.commit());
-        let seen = (role, term, commit, shadow.last());
-        let before = here.seen.replace(seen);
-        if before == Some(seen) {
+        let observed = (role, term, commit, shadow.last());
+        let before = open.seen.replace(observed);
+        if before == Some(observed) {
             return Ok(());
         }
         let me = shadow.member;
@@ -166,54 +167,64 @@ impl Checks {
         if let Some((id, _)) = raft.membership_at(last.index)
             && raft.term_at(id.index).is_some_and(|term| term != id.term)
         {
-            let seen = format!("{me} goes by that of {id}, and has another entry there");
-            return Err(Violation::new("The configuration in effect is in the log", seen));
+            let message =
+                format!("{me} uses the configuration of {id}, but has another entry at that index");
+            return Err(Violation::new("The configuration in effect is in the log", message));
         }
         let status = (role == Role::Leader).then(|| raft.status());
-        let leads = status.is_some();
+        let is_leader = status.is_some();
         if let Some(status) = &status {
-            if !matches!(before, Some((Role::Leader, led, ..)) if led == term) {
+            if !matches!(before, Some((Role::Leader, leader_term, ..)) if leader_term == term) {
                 self.votes.leads(me, term, &status.membership)?;
             }
             // Entries acknowledged to a deposed leader may since have been overwritten.
             if !self.leases.is_deposed(term) {
                 self.check_peers(raft, &status.peers)?;
             }
-            self.leader_append_only.leads(me, term, shadow.last(), |at| shadow.term_at(at))?;
-            self.leader_completeness.leads(me, term, || shadow.first(), |at| raft.term_at(at))?;
+            self.leader_append_only
+                .leads(me, term, shadow.last(), |position| shadow.term_at(position))?;
+            self.leader_completeness.leads(
+                me,
+                term,
+                || shadow.first(),
+                |position| raft.term_at(position),
+            )?;
         } else {
             self.leader_append_only.stops(me);
         }
         let highest = self.commit_by_majority.highest();
         // One node step may span two Raft steps: the replica commits as leader, then steps down
         // because of a higher term or its own removal.
-        let led = match before {
-            _ if leads => Some(term),
-            Some((Role::Leader, led, ..)) => Some(led),
+        let leader_term = match before {
+            _ if is_leader => Some(term),
+            Some((Role::Leader, leader_term, ..)) => Some(leader_term),
             _ => None,
         };
-        let led = led.filter(|_| commit > highest);
-        let membership = led.map(|_| status.unwrap_or_else(|| raft.status()).membership);
-        let leading =
-            led.zip(membership.as_deref()).map(|(term, membership)| Leading { term, membership });
-        let (shadow_logs, places) = (&self.shadow_logs, &self.places);
-        let holds = |member: Member, id: LogId| {
-            self::shadow(shadow_logs, places, member).is_some_and(|shadow| shadow.holds(id))
+        let leader_term = leader_term.filter(|_| commit > highest);
+        let membership = leader_term.map(|_| status.unwrap_or_else(|| raft.status()).membership);
+        let leading = leader_term
+            .zip(membership.as_deref())
+            .map(|(term, membership)| Leading { term, membership });
+        let (shadow_logs, log_indexes) = (&self.shadow_logs, &self.places);
+        let is_durable = |member: Member, id: LogId| {
+            self::shadow(shadow_logs, log_indexes, member).is_some_and(|shadow| shadow.holds(id))
         };
-        let term_at = |at| raft.term_at(at);
-        let judged = self.commit_by_majority.knows(me, commit, leading, term_at, holds);
-        if judged.is_err() {
+        let term_at = |position| raft.term_at(position);
+        let result = self.commit_by_majority.knows(me, commit, leading, term_at, is_durable);
+        if result.is_err() {
             // One step may commit and then append a new configuration, which takes effect
             // immediately. Recheck the commit against the previous configuration.
             let earlier = before.and_then(|(.., last)| raft.membership_at(last.index));
-            let Some((led, (_, membership))) = led.zip(earlier) else { return judged };
-            let leading = Some(Leading { term: led, membership });
-            self.commit_by_majority.knows(me, commit, leading, term_at, holds)?;
+            let Some((leader_term, (_, membership))) = leader_term.zip(earlier) else {
+                return result;
+            };
+            let leading = Some(Leading { term: leader_term, membership });
+            self.commit_by_majority.knows(me, commit, leading, term_at, is_durable)?;
         }
         for index in highest.0 + 1..=commit.0 {
-            if let Some(of) = raft.term_at(Index(index)) {
-                let in_term = led.unwrap_or(term);
-                self.leader_completeness.commits(LogId::new(of, Index(index)), in_term)?;
+            if let Some(entry_term) = raft.term_at(Index(index)) {
+                let in_term = leader_term.unwrap_or(term);
+                self.leader_completeness.commits(LogId::new(entry_term, Index(index)), in_term)?;
             }
         }
         Ok(())

@@ -44,7 +44,7 @@ impl Call {
 
 /// A completed call.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Ended {
+pub struct CompletedCall {
     /// The client that made the call.
     pub client: ClientId,
     /// The node that the call was sent to.
@@ -63,7 +63,7 @@ pub struct Ended {
     pub whole: bool,
 }
 
-impl Ended {
+impl CompletedCall {
     /// Returns the last reply, if all replies arrived.
     pub fn reply(&self) -> Option<&Reply> {
         self.replies.last().filter(|_| self.whole)
@@ -114,7 +114,7 @@ pub(super) struct Session {
 
 /// A completed native request.
 #[derive(Debug)]
-pub struct Answered {
+pub struct CompletedRequest {
     /// The ticket returned by [`StoreCluster::ask`].
     pub ticket: u64,
     /// The response, or `None` if the connection was lost.
@@ -136,8 +136,9 @@ impl StoreCluster {
 
     /// Reconnects the client to `node`. Its outstanding call ends without further replies.
     pub fn turn_to(&mut self, client: ClientId, node: NodeId) {
-        if let Some(of) = self.clients.get_mut(&client) {
-            let (old, connection) = (std::mem::replace(&mut of.node, node), of.connection.take());
+        if let Some(state) = self.clients.get_mut(&client) {
+            let (old, connection) =
+                (std::mem::replace(&mut state.node, node), state.connection.take());
             if let Some(connection) = connection {
                 self.connections.remove(&(old, connection));
                 self.at(old, |node| node.disconnect(connection));
@@ -154,24 +155,24 @@ impl StoreCluster {
     /// Sends a call, connecting first if necessary. Returns `false` if the client has a call in
     /// flight or its node is down.
     pub fn call(&mut self, client: ClientId, call: &Call) -> bool {
-        let Some(of) = self.clients.get(&client) else { return false };
-        if of.in_flight.is_some() || !self.is_running(of.node) {
+        let Some(state) = self.clients.get(&client) else { return false };
+        if state.in_flight.is_some() || !self.is_running(state.node) {
             return false;
         }
-        let node = of.node;
-        let connection = of.connection.or_else(|| self.connect(client, node));
+        let node = state.node;
+        let connection = state.connection.or_else(|| self.connect(client, node));
         let Some(connection) = connection else { return false };
         let now = self.now;
-        let Some(of) = self.clients.get_mut(&client) else { return false };
-        let wanted = call.commands.len();
-        of.in_flight = Some(PendingCall {
+        let Some(state) = self.clients.get_mut(&client) else { return false };
+        let expected_replies = call.commands.len();
+        state.in_flight = Some(PendingCall {
             asked: now,
-            sent: vec![now; wanted],
-            wanted,
+            sent: vec![now; expected_replies],
+            wanted: expected_replies,
             replies: Vec::new(),
             times: Vec::new(),
         });
-        let (generation, commands) = (of.generation, call.commands.clone());
+        let (generation, commands) = (state.generation, call.commands.clone());
         let mut arrives_at = self.client_passes(node) + self.random.time(CLIENT_MIN, CLIENT_MAX);
         let mut send = |commands, at| {
             let arrives = Arrives::Commands { node, connection, commands };
@@ -190,7 +191,7 @@ impl StoreCluster {
             arrives_at = arrives_at + self.random.time(Duration::from_micros(1), SEGMENT_MAX);
         }
         if let Some(PendingCall { sent: times, .. }) =
-            self.clients.get_mut(&client).and_then(|of| of.in_flight.as_mut())
+            self.clients.get_mut(&client).and_then(|state| state.in_flight.as_mut())
         {
             *times = sent;
         }
@@ -198,7 +199,7 @@ impl StoreCluster {
     }
 
     /// Drains the completed calls.
-    pub fn take_ended(&mut self) -> Vec<Ended> {
+    pub fn take_ended(&mut self) -> Vec<CompletedCall> {
         std::mem::take(&mut self.ended)
     }
 
@@ -207,10 +208,10 @@ impl StoreCluster {
         self.at(node, |node| connection = Some(node.connect()));
         let connection = connection?;
         self.connections.insert((node, connection), client);
-        let of = self.clients.get_mut(&client)?;
-        of.connection = Some(connection);
-        of.generation += 1;
-        (of.commands_at, of.replies_at) = (Instant(0), Instant(0));
+        let state = self.clients.get_mut(&client)?;
+        state.connection = Some(connection);
+        state.generation += 1;
+        (state.commands_at, state.replies_at) = (Instant(0), Instant(0));
         Some(connection)
     }
 
@@ -223,19 +224,20 @@ impl StoreCluster {
         node: NodeId,
     ) -> Option<Instant> {
         let pause_end = self.pause_end(node);
-        let of = self.clients.get_mut(&client).filter(|of| of.generation == generation)?;
-        of.commands_at = of.commands_at.max(pause_end.unwrap_or(self.now));
-        (of.commands_at > self.now).then_some(of.commands_at)
+        let state = self.clients.get_mut(&client).filter(|state| state.generation == generation)?;
+        state.commands_at = state.commands_at.max(pause_end.unwrap_or(self.now));
+        (state.commands_at > self.now).then_some(state.commands_at)
     }
 
     pub(super) fn client_event(&mut self, client: ClientId, generation: u64, arrives: Arrives) {
-        let Some(of) = self.clients.get_mut(&client).filter(|of| of.generation == generation)
+        let Some(state) =
+            self.clients.get_mut(&client).filter(|state| state.generation == generation)
         else {
             return;
         };
         match arrives {
             Arrives::Commands { node, connection, commands } => {
-                if of.connection != Some(connection) {
+                if state.connection != Some(connection) {
                     return;
                 }
                 self.at(node, |node| {
@@ -245,7 +247,7 @@ impl StoreCluster {
                 });
             }
             Arrives::Reply(reply) => {
-                let Some(in_flight) = &mut of.in_flight else { return };
+                let Some(in_flight) = &mut state.in_flight else { return };
                 in_flight.replies.push(reply);
                 in_flight.times.push(self.now);
                 if in_flight.replies.len() == in_flight.wanted {
@@ -256,12 +258,12 @@ impl StoreCluster {
     }
 
     pub(super) fn reply_leaves(&mut self, node: NodeId, client: ClientId, reply: Reply) {
-        let passes = self.client_passes(node);
-        let Some(of) = self.clients.get_mut(&client) else { return };
-        let (generation, arrives) = (of.generation, Arrives::Reply(reply));
+        let reachable_at = self.client_passes(node);
+        let Some(state) = self.clients.get_mut(&client) else { return };
+        let (generation, arrives) = (state.generation, Arrives::Reply(reply));
         // A constant delay keeps the replies in order.
-        let arrives_at = of.replies_at.max(passes + CLIENT_MIN);
-        of.replies_at = arrives_at;
+        let arrives_at = state.replies_at.max(reachable_at + CLIENT_MIN);
+        state.replies_at = arrives_at;
         self.schedule.add(arrives_at, Event::Client { client, generation, arrives });
     }
 
@@ -296,7 +298,7 @@ impl StoreCluster {
     }
 
     /// Drains the completed native requests.
-    pub fn take_answered(&mut self) -> Vec<Answered> {
+    pub fn take_answered(&mut self) -> Vec<CompletedRequest> {
         std::mem::take(&mut self.answered)
     }
 
@@ -314,10 +316,12 @@ impl StoreCluster {
         }
         let slot = match ask {
             Ask::Read(read) => read.slot(),
-            Ask::Write(write) => match Proposal::decode(&write.proposal).map(|known| known.body) {
-                Ok(Body::Write(request)) => Some(request.slot),
-                _ => None,
-            },
+            Ask::Write(write) => {
+                match Proposal::decode(&write.proposal).map(|proposal| proposal.body) {
+                    Ok(Body::Write(request)) => Some(request.slot),
+                    _ => None,
+                }
+            }
         };
         Target::Slot(slot.unwrap_or_default())
     }
@@ -347,7 +351,7 @@ impl StoreCluster {
 
     pub(super) fn answer_arrives(&mut self, ticket: u64, answer: Option<Answer>) {
         if self.sessions.remove(&ticket).is_some() {
-            self.answered.push(Answered { ticket, answer, at: self.now });
+            self.answered.push(CompletedRequest { ticket, answer, at: self.now });
         }
     }
 
@@ -360,21 +364,30 @@ impl StoreCluster {
     }
 
     pub(super) fn connection_lost(&mut self, client: ClientId) {
-        if let Some(of) = self.clients.get_mut(&client) {
-            of.connection = None;
+        if let Some(state) = self.clients.get_mut(&client) {
+            state.connection = None;
             // Discard the replies still in flight.
-            of.generation += 1;
+            state.generation += 1;
         }
         self.end(client, false);
     }
 
     fn end(&mut self, client: ClientId, whole: bool) {
-        let Some(of) = self.clients.get_mut(&client) else { return };
-        let Some(PendingCall { asked, sent, replies, times, .. }) = of.in_flight.take() else {
+        let Some(state) = self.clients.get_mut(&client) else { return };
+        let Some(PendingCall { asked, sent, replies, times, .. }) = state.in_flight.take() else {
             return;
         };
-        let node = of.node;
-        self.ended.push(Ended { client, node, asked, sent, at: self.now, replies, times, whole });
+        let node = state.node;
+        self.ended.push(CompletedCall {
+            client,
+            node,
+            asked,
+            sent,
+            at: self.now,
+            replies,
+            times,
+            whole,
+        });
     }
 }
 

@@ -23,19 +23,19 @@ pub(super) struct NodeClock {
 impl NodeClock {
     /// Reads the monotonic clock at the true time `now`.
     pub(super) fn monotonic(&self, now: Instant) -> Instant {
-        let passed = now.since(self.at).as_micros() as i128;
-        let passed = if self.ppm == 0 {
-            passed
+        let elapsed = now.since(self.at).as_micros() as i128;
+        let elapsed = if self.ppm == 0 {
+            elapsed
         } else {
-            passed * (MILLION + i128::from(self.ppm)) / MILLION
+            elapsed * (MILLION + i128::from(self.ppm)) / MILLION
         };
-        self.shows + Duration::from_micros(passed as u64)
+        self.shows + Duration::from_micros(elapsed as u64)
     }
 
     /// Reads the wall clock at the true time `now`.
     pub(super) fn wall(&self, now: Instant) -> LogTime {
-        let shows = EPOCH_MS + self.monotonic(now).0 / 1000;
-        LogTime(shows.saturating_add_signed(self.ahead_ms))
+        let millis = EPOCH_MS + self.monotonic(now).0 / 1000;
+        LogTime(millis.saturating_add_signed(self.ahead_ms))
     }
 
     /// Converts a duration on the monotonic clock to true time.
@@ -49,8 +49,8 @@ impl NodeClock {
     }
 
     /// Sets the wall clock's offset.
-    pub(super) fn set_wall(&mut self, ahead_ms: i64) {
-        self.ahead_ms = ahead_ms;
+    pub(super) fn set_wall(&mut self, offset_ms: i64) {
+        self.ahead_ms = offset_ms;
     }
 
     /// Sets the drift rate from `now` on.
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_clock_that_drifts_goes_on_from_where_it_was() {
+    fn drift_keeps_clock_continuous() {
         let second = |n: u64| Instant(n * 1_000_000);
         let mut clock = NodeClock::default();
         clock.drift(second(10), 100_000);

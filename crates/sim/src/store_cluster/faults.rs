@@ -12,11 +12,14 @@ use crate::invariants::Violation;
 use crate::random::Random;
 
 impl Node {
-    pub(super) fn new((incarnation, newest): (Incarnation, ClusterVersion), disk: SimDisk) -> Self {
+    pub(super) fn new(
+        (incarnation, max_version): (Incarnation, ClusterVersion),
+        disk: SimDisk,
+    ) -> Self {
         Self {
             incarnation,
-            newest,
-            level: newest,
+            newest: max_version,
+            level: max_version,
             disk,
             engine: Some(MemoryEngine::new()),
             running: None,
@@ -38,9 +41,9 @@ impl Node {
 
 impl StoreCluster {
     /// Sets a node's wall clock offset, in milliseconds.
-    pub fn set_wall_clock(&mut self, node: NodeId, ahead: i64) {
+    pub fn set_wall_clock(&mut self, node: NodeId, offset_ms: i64) {
         if let Some(node) = self.nodes.get_mut(&node) {
-            node.clock.set_wall(ahead);
+            node.clock.set_wall(offset_ms);
         }
     }
 
@@ -121,8 +124,11 @@ impl StoreCluster {
         for checks in self.checks.values_mut() {
             checks.stops(id);
         }
-        let lost: Vec<_> =
-            self.connections.range((id, 0)..=(id, u64::MAX)).map(|(&key, &of)| (key, of)).collect();
+        let lost: Vec<_> = self
+            .connections
+            .range((id, 0)..=(id, u64::MAX))
+            .map(|(&key, &client_id)| (key, client_id))
+            .collect();
         for (key, client) in lost {
             self.connections.remove(&key);
             self.connection_lost(client);
@@ -131,18 +137,18 @@ impl StoreCluster {
     }
 
     /// Handles a node's fatal error, which is a violation unless the node is excused.
-    pub(super) fn exits(&mut self, id: NodeId, why: String) {
-        self.note(|| format!("{id} ends: {why}"));
+    pub(super) fn exits(&mut self, id: NodeId, error: String) {
+        self.note(|| format!("{id} ends: {error}"));
         let Some(node) = self.nodes.get_mut(&id).filter(|node| node.running.is_some()) else {
             return;
         };
         if !node.is_excused {
-            let seen = format!("{id} cannot go on: {why}");
-            return self.check(Err(Violation::new("A node serves on", seen)));
+            let message = format!("{id} exits: {error}");
+            return self.check(Err(Violation::new("A node keeps running", message)));
         }
         let seed = self.random.number();
         self.crash(id, Crash::Kill(seed));
-        self.exited.push((id, why));
+        self.exited.push((id, error));
     }
 
     /// Starts a node, unless it is running.
@@ -163,10 +169,10 @@ impl StoreCluster {
         let engine = node.engine.as_ref().map_or_else(MemoryEngine::new, MemoryEngine::clone_whole);
         let disk = node.disk.clone();
         let clocks = (now, wall);
-        let lacks = &node.lacks;
-        let whole = (disk, engine, lacks);
+        let lost_states = &node.lacks;
+        let storage = (disk, engine, lost_states);
         let version = (id, node.newest);
-        let opened = startup::open(&self.config, version, whole, peers, clocks, &mut self.random);
+        let opened = startup::open(&self.config, version, storage, peers, clocks, &mut self.random);
         let mut running = opened.map_err(|error| {
             let seed = self.random.number();
             if let Some(node) = self.nodes.get_mut(&id) {
@@ -191,13 +197,13 @@ impl StoreCluster {
     /// The node is down, or the key does not exist.
     pub fn rot(&mut self, id: NodeId, group: GroupId, key: &[u8]) -> Result<(), String> {
         let node = self.nodes.get_mut(&id).and_then(|node| node.running.as_mut());
-        node.ok_or("it does not run")?.stage.rot(group, key)
+        node.ok_or("the node is down")?.stage.rot(group, key)
     }
 
     /// Sets the highest cluster version that the node supports from its next start on.
-    pub fn set_version(&mut self, id: NodeId, newest: ClusterVersion) {
+    pub fn set_version(&mut self, id: NodeId, max_version: ClusterVersion) {
         if let Some(node) = self.nodes.get_mut(&id) {
-            node.newest = newest;
+            node.newest = max_version;
         }
     }
 
@@ -231,15 +237,15 @@ impl StoreCluster {
     }
 
     /// Swaps the disks of two stopped nodes.
-    pub fn swap_disks(&mut self, one: NodeId, two: NodeId) {
-        let Some(mut first) = self.nodes.remove(&one) else { return };
-        if let Some(second) = self.nodes.get_mut(&two) {
+    pub fn swap_disks(&mut self, a: NodeId, b: NodeId) {
+        let Some(mut first) = self.nodes.remove(&a) else { return };
+        if let Some(second) = self.nodes.get_mut(&b) {
             std::mem::swap(&mut first.disk, &mut second.disk);
             std::mem::swap(&mut first.engine, &mut second.engine);
             std::mem::swap(&mut first.lacks, &mut second.lacks);
             std::mem::swap(&mut first.level, &mut second.level);
         }
-        self.nodes.insert(one, first);
+        self.nodes.insert(a, first);
     }
 
     /// Returns the sizes that must stay bounded at a running node: log segment bytes, queued inputs

@@ -11,7 +11,7 @@ use kontiki_shard::{Answer, Configuration, Move, OwnedSlots, Query};
 use kontiki_storage::engine::MemoryStore;
 use kontiki_types::{GroupId, Index, LogTime, NodeId, Term};
 
-use super::migration_steps::{MoveStep, Stepped};
+use super::migration_steps::{AppliedStep, MoveStep};
 use super::node::Running;
 use super::{GROUP, StoreCluster};
 
@@ -111,16 +111,16 @@ impl StoreCluster {
     }
 
     /// Describes the differences between the states of two replicas of a group.
-    pub fn difference(&self, group: GroupId, one: NodeId, other: NodeId) -> String {
-        let machines = self.machine(group, one).zip(self.machine(group, other));
-        let Some((one, other)) = machines else { return String::new() };
-        let (times, mut found) = ((one.log_time(), other.log_time()), Vec::new());
+    pub fn difference(&self, group: GroupId, a: NodeId, b: NodeId) -> String {
+        let machines = self.machine(group, a).zip(self.machine(group, b));
+        let Some((a, b)) = machines else { return String::new() };
+        let (times, mut lines) = ((a.log_time(), b.log_time()), Vec::new());
         if times.0 != times.1 {
-            found.push(format!("log time {} and {}", times.0.0, times.1.0));
+            lines.push(format!("log time {} and {}", times.0.0, times.1.0));
         }
-        found.extend(one.differences(other).unwrap_or_else(|error| vec![error.to_string()]));
-        found.truncate(DIFFERENCES_MAX);
-        found.join("; ")
+        lines.extend(a.differences(b).unwrap_or_else(|error| vec![error.to_string()]));
+        lines.truncate(DIFFERENCES_MAX);
+        lines.join("; ")
     }
 
     /// Counts the rows of a running node's replica that are garbage or migration bookkeeping.
@@ -156,7 +156,7 @@ impl StoreCluster {
     }
 
     /// Drains the recorded migration steps.
-    pub fn take_stepped(&mut self) -> Vec<Stepped> {
+    pub fn take_stepped(&mut self) -> Vec<AppliedStep> {
         std::mem::take(&mut self.stepped)
     }
 
@@ -193,15 +193,15 @@ impl StoreCluster {
         if !self.config.is_sharded() {
             return;
         }
-        let newest = self.newest.entry(group).or_default();
-        let is_new = *newest < index;
-        *newest = (*newest).max(index);
+        let highest = self.newest.entry(group).or_default();
+        let is_new = *highest < index;
+        *highest = (*highest).max(index);
         if is_new
             && self.watches_steps
             && let Some((step, tag)) = payload.and_then(MoveStep::of)
         {
             self.note(|| format!("{node} is the first to apply {step:?} of {group} at {index}"));
-            self.stepped.push(Stepped { step, group, node, tag });
+            self.stepped.push(AppliedStep { step, group, node, tag });
         }
     }
 
@@ -213,10 +213,10 @@ impl StoreCluster {
         let Some(machine) = self.machine(group, node) else { return };
         let checked = match (kontiki_apply::configuration(group, machine), machine.steward()) {
             (Some(configuration), _) => self.ownership.owns(configuration),
-            (None, Some(steward)) => {
-                let (index, holdings) = (machine.applied().index, owned_slots_of(steward));
-                holdings.map_or(Ok(()), |holdings| {
-                    self.ownership.serves(group, index, holdings.serving())
+            (None, Some(ownership)) => {
+                let (index, owned_slots) = (machine.applied().index, owned_slots_of(ownership));
+                owned_slots.map_or(Ok(()), |owned_slots| {
+                    self.ownership.serves(group, index, owned_slots.serving())
                 })
             }
             (None, None) => Ok(()),

@@ -22,13 +22,13 @@ impl StoreCluster {
         if self.config.may_share && self.checks.contains_key(&CONTROLLER) {
             groups.push(CONTROLLER);
         }
-        let Some(known) = self.ownership.configuration() else { return groups };
-        let lives = |group: GroupId| known.group(group).map(|entry| entry.joined);
-        groups.retain(|group| *group == CONTROLLER || lives(*group) == Some(0));
+        let Some(configuration) = self.ownership.configuration() else { return groups };
+        let generation_of = |group: GroupId| configuration.group(group).map(|entry| entry.joined);
+        groups.retain(|group| *group == CONTROLLER || generation_of(*group) == Some(0));
         groups.extend(
             self.joined
                 .iter()
-                .filter(|(id, generation)| lives(**id) == Some(**generation))
+                .filter(|(id, generation)| generation_of(**id) == Some(**generation))
                 .map(|(id, _)| *id),
         );
         groups.sort_unstable();
@@ -74,28 +74,28 @@ impl StoreCluster {
             self.ownership.forgets(group);
         }
         let member = Member::new(node, self.incarnation(node), replica);
-        self.note(|| format!("{group} begins at {node}"));
+        self.note(|| format!("{group} is bootstrapped at {node}"));
         self.at(node, |node| node.input(Input::Begin { group, member, beginning }));
     }
 
     /// Removes the replicas of groups that are no longer in the controller's configuration.
     pub fn remove_gone(&mut self) {
-        let Some(known) = self.ownership.configuration().cloned() else { return };
+        let Some(configuration) = self.ownership.configuration().cloned() else { return };
         for node in self.node_ids() {
-            for (group, member) in self.gone_at(node, &known) {
-                self.note(|| format!("{group} is gone, and its replica at {node} goes"));
+            for (group, member) in self.gone_at(node, &configuration) {
+                self.note(|| format!("{group} has left; removing its replica at {node}"));
                 self.at(node, |node| node.input(Input::Remove { group, member }));
             }
         }
     }
 
-    fn gone_at(&self, node: NodeId, known: &Configuration) -> Vec<(GroupId, Member)> {
+    fn gone_at(&self, node: NodeId, configuration: &Configuration) -> Vec<(GroupId, Member)> {
         let running = self.nodes.get(&node).and_then(|node| node.running.as_ref());
         let Some(running) = running else { return Vec::new() };
         let groups = running.stage.stage.machines().keys().filter(|group| *group != CONTROLLER);
         let members =
             groups.filter_map(|group| Some((group, running.core.replica(group)?.status().me)));
-        let generation = |group: GroupId| known.group(group).map(|entry| entry.joined);
+        let generation = |group: GroupId| configuration.group(group).map(|entry| entry.joined);
         members
             .filter(|(group, member)| generation(*group) != Some(life_of(member.replica)))
             .collect()

@@ -44,8 +44,8 @@ impl MigrationTask {
     }
 
     /// Reports the term in which this node leads the group, or `None` if it does not.
-    pub(super) fn role(&mut self, group: GroupId, leads: Option<Term>) {
-        self.notify(|migrator| migrator.role(group, leads));
+    pub(super) fn role(&mut self, group: GroupId, leader_term: Option<Term>) {
+        self.notify(|migrator| migrator.role(group, leader_term));
     }
 
     /// Reports a change in the ownership state of a local replica.
@@ -95,8 +95,8 @@ impl MigrationTask {
         (at != before && at != Instant::MAX).then_some(at)
     }
 
-    /// Returns whether the timer set for `set` has been superseded.
-    pub(super) fn is_obsolete(&self, set: Option<Instant>) -> bool {
-        set.is_some_and(|set| set != self.timer)
+    /// Returns whether the timer set for `deadline` has been superseded.
+    pub(super) fn is_obsolete(&self, deadline: Option<Instant>) -> bool {
+        deadline.is_some_and(|deadline| deadline != self.timer)
     }
 }

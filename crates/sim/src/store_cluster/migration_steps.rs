@@ -110,7 +110,7 @@ impl MoveStep {
 
 /// A migration step, as first applied by any replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stepped {
+pub struct AppliedStep {
     /// The step.
     pub step: MoveStep,
     /// The group whose log contains the step.

@@ -10,6 +10,8 @@ mod apply_stage;
 mod checks;
 mod client;
 mod clock;
+#[doc(hidden)]
+mod compat;
 mod faults;
 mod groups;
 mod host;
@@ -41,9 +43,12 @@ use kontiki_types::{
     ClusterVersion, GroupId, Incarnation, Index, Instant, LogTime, Member, NodeId, ReplicaId,
 };
 
-pub use client::{Answered, Call, ClientId, Ended};
+pub use client::{Call, ClientId, CompletedCall, CompletedRequest};
 pub use log_stage::DiskSpeed;
-pub use migration_steps::{MoveStep, Stepped};
+pub use migration_steps::{AppliedStep, MoveStep};
+
+#[doc(hidden)]
+pub use compat::*;
 
 use crate::invariants::{Checked, SlotOwnership, Violation};
 use crate::network::{Kind, Network, Quality};
@@ -108,13 +113,13 @@ impl StoreConfig {
 
 impl Default for StoreConfig {
     fn default() -> Self {
-        let nobody = Member::new(NodeId(0), Incarnation(0), ReplicaId(0));
+        let placeholder = Member::new(NodeId(0), Incarnation(0), ReplicaId(0));
         Self {
             voters: 3,
             spares: 0,
             network: Quality::good(),
             disk: DiskSpeed::usual(),
-            raft: Config::new(nobody),
+            raft: Config::new(placeholder),
             group: GroupConfig::default(),
             segment_bytes: 128 << 10,
             shards: 0,
@@ -164,7 +169,7 @@ enum Event {
 
 /// The reason why [`StoreCluster::wait`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Woken {
+pub enum Wakeup {
     /// A timer set by [`StoreCluster::alarm`] fired.
     Alarm(u64),
     /// Results are ready, for example in [`StoreCluster::take_ended`],
@@ -192,14 +197,14 @@ pub struct StoreCluster {
     clients: BTreeMap<ClientId, Client>,
     /// The client behind each node connection.
     connections: BTreeMap<(NodeId, u64), ClientId>,
-    ended: Vec<Ended>,
+    ended: Vec<CompletedCall>,
     sessions: BTreeMap<u64, Session>,
     next_ticket: u64,
-    answered: Vec<Answered>,
+    answered: Vec<CompletedRequest>,
     exited: Vec<(NodeId, String)>,
     has_changed: Vec<u64>,
     watches_steps: bool,
-    stepped: Vec<Stepped>,
+    stepped: Vec<AppliedStep>,
     ownership: SlotOwnership,
     /// The groups bootstrapped after the store's creation, with their generations.
     joined: BTreeMap<GroupId, u64>,
@@ -227,27 +232,30 @@ impl StoreCluster {
         let ids: Vec<_> = (1..=config.voters + config.spares).map(NodeId).collect();
         let incarnations: Vec<_> = ids.iter().map(|_| Incarnation(random.number())).collect();
         let all = || ids.iter().copied().zip(incarnations.iter().copied());
-        let founders: Vec<Member> = all()
+        let initial_members: Vec<Member> = all()
             .take(config.voters as usize)
             .map(|(id, incarnation)| startup::founder(id, incarnation))
             .collect();
         let groups = config.groups();
-        let own = config.nodes_of_group as usize;
-        let of = |at: usize| match own {
-            0 => founders.clone(),
-            own => founders.iter().skip(at * own).take(own).copied().collect(),
+        let group_size = config.nodes_of_group as usize;
+        let members_of = |index: usize| match group_size {
+            0 => initial_members.clone(),
+            group_size => {
+                initial_members.iter().skip(index * group_size).take(group_size).copied().collect()
+            }
         };
-        let founders: Vec<_> =
-            groups.iter().enumerate().map(|(at, &group)| (group, of(at))).collect();
-        let begins = if config.shards > 0 { BEGINS_AFTER.index } else { Index(0) };
+        let initial_members: Vec<_> =
+            groups.iter().enumerate().map(|(index, &group)| (group, members_of(index))).collect();
+        let base = if config.shards > 0 { BEGINS_AFTER.index } else { Index(0) };
         let checks =
-            groups.into_iter().map(|group| (group, Checks::beginning_after(begins))).collect();
+            groups.into_iter().map(|group| (group, Checks::beginning_after(base))).collect();
         let mut nodes = BTreeMap::new();
         for (id, incarnation) in all() {
             let disk = SimDisk::new();
-            let newest = config.newest;
-            startup::format(&disk, id, (incarnation, newest), &founders).expect("an empty disk");
-            nodes.insert(id, Node::new((incarnation, newest), disk));
+            let max_version = config.newest;
+            startup::format(&disk, id, (incarnation, max_version), &initial_members)
+                .expect("an empty disk");
+            nodes.insert(id, Node::new((incarnation, max_version), disk));
         }
         let mut cluster = Self {
             config,
@@ -381,17 +389,17 @@ impl StoreCluster {
         self.run_until(self.now + time, |_| false).map(|_| ())
     }
 
-    /// Runs the simulation until `enough` holds or time `end`. Returns whether `enough` held.
+    /// Runs the simulation until `condition` holds or time `end`. Returns whether `condition` held.
     ///
     /// # Errors
     /// As [`StoreCluster::run`].
     pub fn run_until(
         &mut self,
         end: Instant,
-        mut enough: impl FnMut(&mut Self) -> bool,
+        mut condition: impl FnMut(&mut Self) -> bool,
     ) -> Result<bool, Violation> {
         loop {
-            if enough(self) {
+            if condition(self) {
                 return Ok(true);
             }
             let Some((at, event)) = self.schedule.pop(end) else { break };
@@ -409,7 +417,7 @@ impl StoreCluster {
     ///
     /// # Errors
     /// As [`StoreCluster::run`].
-    pub fn wait(&mut self, end: Instant) -> Result<Option<Woken>, Violation> {
+    pub fn wait(&mut self, end: Instant) -> Result<Option<Wakeup>, Violation> {
         loop {
             if let Some(violation) = self.violation.take() {
                 return Err(violation);
@@ -421,13 +429,13 @@ impl StoreCluster {
                 && self.installing.is_empty()
                 && self.stepped.is_empty())
             {
-                return Ok(Some(Woken::Something));
+                return Ok(Some(Wakeup::Something));
             }
             let Some((at, event)) = self.schedule.pop(end) else { break };
             self.now = self.now.max(at);
             if let Event::Alarm(name) = event {
                 self.trace_hash = mix(mix(self.trace_hash, self.now.0), name);
-                return Ok(Some(Woken::Alarm(name)));
+                return Ok(Some(Wakeup::Alarm(name)));
             }
             self.handle_event(event);
         }
@@ -517,7 +525,7 @@ impl StoreCluster {
             }
             Event::Frame { from, to, frame, intact } => {
                 self.mark(2, to, frame.len() as u64);
-                self.note(|| format!("{to} hears {from}: {} bytes", frame.len()));
+                self.note(|| format!("{to} receives from {from}: {} bytes", frame.len()));
                 self.at(to, |node| node.input(Input::Frame { from, frame, intact }));
             }
             Event::Client { client, generation, arrives } => {
@@ -541,9 +549,9 @@ impl StoreCluster {
         }
     }
 
-    fn mark(&mut self, kind: u64, node: NodeId, more: u64) {
-        let what = kind << 60 ^ node.0 << 48 ^ more;
-        self.trace_hash = mix(mix(self.trace_hash, self.now.0), what);
+    fn mark(&mut self, kind: u64, node: NodeId, detail: u64) {
+        let code = kind << 60 ^ node.0 << 48 ^ detail;
+        self.trace_hash = mix(mix(self.trace_hash, self.now.0), code);
     }
 
     fn pause_end(&self, id: NodeId) -> Option<Instant> {
@@ -551,14 +559,14 @@ impl StoreCluster {
         (node.paused_until > self.now).then_some(node.paused_until)
     }
 
-    /// Runs `act` on a running node, and processes the resulting outputs.
-    fn at(&mut self, id: NodeId, act: impl FnOnce(&mut Running)) {
+    /// Runs `action` on a running node, and processes the resulting outputs.
+    fn at(&mut self, id: NodeId, action: impl FnOnce(&mut Running)) {
         let now = self.now;
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let clock = node.clock;
         let Some(running) = &mut node.running else { return };
         running.set_clock(clock.monotonic(now), clock.wall(now));
-        act(running);
+        action(running);
         self.follow_up(id);
     }
 
@@ -573,8 +581,8 @@ impl StoreCluster {
                 NodeOutput::Later(delay, step) => {
                     self.schedule.add(self.now + delay, Event::Step { node: id, generation, step });
                 }
-                NodeOutput::Timer(set, step) => {
-                    let wait = set.since(clock.monotonic(self.now));
+                NodeOutput::Timer(deadline, step) => {
+                    let wait = deadline.since(clock.monotonic(self.now));
                     let at = self.now + clock.true_wait(wait);
                     self.schedule.add(at, Event::Step { node: id, generation, step });
                 }
@@ -590,18 +598,18 @@ impl StoreCluster {
                     self.has_changed.push(ticket);
                 }
                 NodeOutput::Role { group, role, term, leader } => {
-                    let of = if self.config.is_sharded() {
+                    let suffix = if self.config.is_sharded() {
                         format!(" of {group}")
                     } else {
                         String::new()
                     };
-                    self.note(|| format!("{id} is {role:?}{of} in {term}, led by {leader:?}"));
-                    let led = leader.filter(|leader| {
+                    self.note(|| format!("{id} is {role:?}{suffix} in {term}, led by {leader:?}"));
+                    let elected = leader.filter(|leader| {
                         role == Role::Leader
                             && leader.node == id
                             && leader.incarnation == incarnation
                     });
-                    if let Some(leader) = led {
+                    if let Some(leader) = elected {
                         self.leaders += 1;
                         self.checked(group, |checks| checks.leads(leader, term));
                     }
@@ -630,24 +638,24 @@ impl StoreCluster {
                     let content = shadow_log::payload(payload.as_ref());
                     self.trace_hash = mix(self.trace_hash, content);
                     self.record_step(id, group, entry.index, payload.as_ref());
-                    let level = payload.as_ref().and_then(Proposal::raises_to);
+                    let cluster_version = payload.as_ref().and_then(Proposal::raises_to);
                     self.checked(group, |checks| {
-                        if let Some(level) = level {
-                            checks.level.raises(entry.index, level);
+                        if let Some(cluster_version) = cluster_version {
+                            checks.level.raises(entry.index, cluster_version);
                         }
                         checks.applies(id, before.index, entry, content)
                     });
                 }
                 NodeOutput::BadFrame { from, error, intact } => {
-                    self.note(|| format!("{id} refuses a frame of {from}: {error}"));
+                    self.note(|| format!("{id} rejects a frame from {from}: {error}"));
                     if intact {
-                        let seen = format!("{id} refuses a frame of {from}: {error}");
-                        self.check(Err(Violation::new("Nodes understand each other", seen)));
+                        let message = format!("{id} rejects a frame from {from}: {error}");
+                        self.check(Err(Violation::new("Intact frames are accepted", message)));
                     }
                 }
                 NodeOutput::Fooled { from } => {
-                    let seen = format!("{id} takes a damaged frame of {from} for whole");
-                    self.check(Err(Violation::new("A damaged frame is refused", seen)));
+                    let message = format!("{id} accepts a corrupt frame from {from}");
+                    self.check(Err(Violation::new("Corrupt frames are rejected", message)));
                 }
                 NodeOutput::InstalledInMove(count) => self.installs_in_move += count,
                 NodeOutput::Installs => {
@@ -662,25 +670,26 @@ impl StoreCluster {
         let now = clock.monotonic(self.now);
         let running = self.nodes.get(&id).and_then(|node| node.running.as_ref());
         // Check the invariants of each of the node's replicas.
-        let mut looked = Ok(());
+        let mut verdict = Ok(());
         for (&group, checks) in &mut self.checks {
             if let Some(raft) = running.and_then(|running| running.core.replica(group)) {
                 let checked = checks.look(id, raft);
-                looked = looked.and(checked.and_then(|()| checks.check_lease(raft, now)));
+                verdict = verdict.and(checked.and_then(|()| checks.check_lease(raft, now)));
             }
             if let Some(machine) =
                 running.and_then(|running| running.stage.stage.machines().get(group))
             {
-                let level = checks.level.has(id, machine.applied().index, machine.level());
-                looked = looked.and(level);
+                let cluster_version =
+                    checks.level.has(id, machine.applied().index, machine.level());
+                verdict = verdict.and(cluster_version);
             }
         }
-        self.check(looked);
+        self.check(verdict);
     }
 
     /// Runs a check against a group's invariant checkers.
-    fn checked(&mut self, group: GroupId, look: impl FnOnce(&mut Checks) -> Checked) {
-        let checked = look(self.checks.entry(group).or_default());
+    fn checked(&mut self, group: GroupId, check: impl FnOnce(&mut Checks) -> Checked) {
+        let checked = check(self.checks.entry(group).or_default());
         self.check(checked);
     }
 
@@ -714,8 +723,8 @@ impl StoreCluster {
 fn adds_up(node: NodeId, report: &Report) -> Checked {
     match report {
         Report::GivenUp { id, why: why @ (Why::SumsDiffer | Why::Unreadable) } => {
-            let seen = format!("{node} gives up an attempt of {id}: {why:?}");
-            Err(Violation::new("What has arrived adds up", seen))
+            let message = format!("{node} aborts an attempt of {id}: {why:?}");
+            Err(Violation::new("Migration checksums match", message))
         }
         _ => Ok(()),
     }
@@ -724,16 +733,16 @@ fn adds_up(node: NodeId, report: &Report) -> Checked {
 /// Corrupts a frame by truncating it, inverting a run of bytes or flipping a bit.
 fn corrupted(frame: &Bytes, random: &mut Random) -> Bytes {
     let mut bytes = frame.to_vec();
-    let at = random.below(bytes.len() as u64) as usize;
+    let offset = random.below(bytes.len() as u64) as usize;
     match random.below(4) {
-        0 => bytes.truncate(at),
+        0 => bytes.truncate(offset),
         1 => {
-            let end = bytes.len().min(at + 1 + random.below(16) as usize);
-            for byte in &mut bytes[at..end] {
+            let end = bytes.len().min(offset + 1 + random.below(16) as usize);
+            for byte in &mut bytes[offset..end] {
                 *byte = !*byte;
             }
         }
-        _ => bytes[at] ^= 1 << random.below(8),
+        _ => bytes[offset] ^= 1 << random.below(8),
     }
     bytes.into()
 }

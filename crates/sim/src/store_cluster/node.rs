@@ -268,29 +268,29 @@ impl Running {
         let client =
             ClientId { incarnation: self.me.incarnation, boot: self.me.boot, connection: id };
         let connection = Connection::new(id, client, true, ConnectionLimits::default());
-        let front = ClientConnection {
+        let client_connection = ClientConnection {
             connection,
             unread: VecDeque::new(),
             waits_until: None,
             parser: ReplyParser::default(),
             output: BytesMut::new(),
         };
-        self.fronts.insert(id, front);
+        self.fronts.insert(id, client_connection);
         id
     }
 
     /// Closes a client connection. Its outstanding requests continue.
     pub(super) fn disconnect(&mut self, connection: u64) {
-        let Some(mut front) = self.fronts.remove(&connection) else { return };
+        let Some(mut conn) = self.fronts.remove(&connection) else { return };
         let mut requests = Vec::new();
-        front.connection.leave(&mut requests);
+        conn.connection.leave(&mut requests);
         self.ask(connection, requests);
     }
 
     /// Receives a command on a connection.
     pub(super) fn command(&mut self, connection: u64, args: Vec<Bytes>) {
-        if let Some(front) = self.fronts.get_mut(&connection) {
-            front.unread.push_back(args);
+        if let Some(conn) = self.fronts.get_mut(&connection) {
+            conn.unread.push_back(args);
         }
         self.serve(connection, None);
     }
@@ -321,11 +321,11 @@ impl Running {
     /// longer the last.
     pub(super) fn is_obsolete(&self, step: Step) -> bool {
         match step {
-            Step::Timer(set) => set != self.timer,
-            Step::Move(set) => self.migration.is_obsolete(set),
-            Step::Seal(moment) => self.log.unsealed() != Some(moment),
+            Step::Timer(deadline) => deadline != self.timer,
+            Step::Move(deadline) => self.migration.is_obsolete(deadline),
+            Step::Seal(batch_number) => self.log.unsealed() != Some(batch_number),
             Step::Waited(connection, at) => {
-                self.fronts.get(&connection).is_none_or(|front| front.waits_until != Some(at))
+                self.fronts.get(&connection).is_none_or(|conn| conn.waits_until != Some(at))
             }
             _ => false,
         }
@@ -338,9 +338,9 @@ impl Running {
     pub(super) fn step(&mut self, step: Step) -> Result<(), String> {
         match step {
             Step::Act => self.act(),
-            Step::Timer(set) if self.clock.0 < set => {
+            Step::Timer(deadline) if self.clock.0 < deadline => {
                 // The clock has slowed down since the timer was set.
-                self.outputs.push(NodeOutput::Timer(set, step));
+                self.outputs.push(NodeOutput::Timer(deadline, step));
                 Ok(())
             }
             Step::Timer(_) if self.has_nothing_due() => {
@@ -358,12 +358,12 @@ impl Running {
                 }
                 self.input(Input::Event(Event::Persisted(receipts)));
                 self.begin_log();
-                if let Some(moment) = self.log.unsealed() {
-                    self.later(SEAL_AFTER, Step::Seal(moment));
+                if let Some(batch_number) = self.log.unsealed() {
+                    self.later(SEAL_AFTER, Step::Seal(batch_number));
                 }
                 Ok(())
             }
-            Step::Seal(moment) => self.log.seal(moment),
+            Step::Seal(batch_number) => self.log.seal(batch_number),
             Step::Apply => self.apply(),
             Step::EnginePersisted(group) => {
                 self.persisting.remove(&group);
@@ -380,8 +380,8 @@ impl Running {
                 self.serve(connection, None);
                 Ok(())
             }
-            Step::Move(set) if set.is_some_and(|set| self.clock.0 < set) => {
-                self.outputs.extend(set.map(|set| NodeOutput::Timer(set, step)));
+            Step::Move(deadline) if deadline.is_some_and(|deadline| self.clock.0 < deadline) => {
+                self.outputs.extend(deadline.map(|deadline| NodeOutput::Timer(deadline, step)));
                 Ok(())
             }
             Step::Move(_) => {
@@ -548,8 +548,8 @@ impl Running {
                 self.outputs.push(NodeOutput::Installs);
                 queue.push_back(Work::Task(Task::Remove { group, member }));
             }
-            Effect::RaiseDirectory(level) => {
-                queue.push_back(Work::Task(Task::RaiseDirectory(level)));
+            Effect::RaiseDirectory(cluster_version) => {
+                queue.push_back(Work::Task(Task::RaiseDirectory(cluster_version)));
             }
             Effect::Faulted { group } => return Err(format!("{group}: the log has failed")),
             Effect::Mismatch { .. }
@@ -620,39 +620,39 @@ impl Running {
         let machines = self.stage.stage.machines().iter();
         let mut before: BTreeMap<_, _> =
             machines.map(|(group, machine)| (group, machine.applied())).collect();
-        let done = self.stage.run().map_err(|trouble| trouble.to_string())?;
-        for (group, id, payload) in done.applied {
+        let output = self.stage.run().map_err(|error| error.to_string())?;
+        for (group, id, payload) in output.applied {
             // The applied index jumps after a snapshot is installed.
-            let follows = before.insert(group, id).filter(|at| at.index.next() == id.index);
-            let before = follows.unwrap_or(LogId::new(id.term, id.index.prev()));
+            let previous = before.insert(group, id).filter(|at| at.index.next() == id.index);
+            let before = previous.unwrap_or(LogId::new(id.term, id.index.prev()));
             self.outputs.push(NodeOutput::Applied { group, before, entry: (id, payload) });
         }
-        self.outputs.extend(done.events.iter().filter_map(|event| match event {
+        self.outputs.extend(output.events.iter().filter_map(|event| match event {
             Event::Stewarded { group, .. } => Some(NodeOutput::Stewarded(*group)),
             _ => None,
         }));
-        if done.installed_in_move > 0 {
-            self.outputs.push(NodeOutput::InstalledInMove(done.installed_in_move));
+        if output.installed_in_move > 0 {
+            self.outputs.push(NodeOutput::InstalledInMove(output.installed_in_move));
         }
-        for work in done.log {
+        for work in output.log {
             self.log.add(work);
         }
         self.begin_log();
-        for (caller, answer) in done.answers {
+        for (caller, answer) in output.answers {
             self.answer(caller, answer);
         }
-        for (group, rehearsal) in done.rehearsed {
-            self.core.rehearsed(group, rehearsal);
+        for (group, speculation) in output.rehearsed {
+            self.core.rehearsed(group, speculation);
         }
-        for (ticket, step) in done.looked {
+        for (ticket, step) in output.looked {
             self.migration.looked(ticket, step);
         }
         self.wake_migration();
         // As on a real node, do not wake the event loop unless a local write is waiting. The events
         // are delivered with the next input.
         let is_quiet = self.core.pending_writes() == 0
-            && done.events.iter().all(|event| matches!(event, Event::Applied { .. }));
-        let inputs = done.events.into_iter().map(Input::Event);
+            && output.events.iter().all(|event| matches!(event, Event::Applied { .. }));
+        let inputs = output.events.into_iter().map(Input::Event);
         if is_quiet {
             self.inbox.extend(inputs);
         } else {
@@ -693,7 +693,7 @@ impl Running {
     /// Handles a native client's request. A transaction that spans groups runs two-phase commit
     /// with this node as the gateway.
     pub(super) fn native(&mut self, ticket: u64, to: Target, ask: Ask) {
-        let Some((write, stamp)) = transaction(&ask) else {
+        let Some((write, request_id)) = transaction(&ask) else {
             let caller = Caller { connection: 0, ticket };
             return self.input(Input::Request { to, caller, ask });
         };
@@ -707,9 +707,9 @@ impl Running {
         let (session, log_time) = (ClientId { incarnation, boot, connection }, self.log_time());
         let (random, mut requests) = (RefCell::new(&mut self.random), Vec::new());
         let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
-        let (write, limits) = ((write, stamp), ConnectionLimits::default());
-        let begun = StampedWrite::begin(session, write, limits, &host, &mut requests);
-        self.advance_stamped(ticket, begun, requests);
+        let (write, limits) = ((write, request_id), ConnectionLimits::default());
+        let txn = StampedWrite::begin(session, write, limits, &host, &mut requests);
+        self.advance_stamped(ticket, txn, requests);
     }
 
     fn on_stamped_answer(&mut self, ticket: u64, answer: Answer) {
@@ -749,26 +749,26 @@ impl Running {
     /// and sends the replies.
     fn serve(&mut self, id: u64, answer: Option<(u64, Answer)>) {
         let log_time = self.log_time();
-        let Some(front) = self.fronts.get_mut(&id) else { return };
+        let Some(conn) = self.fronts.get_mut(&id) else { return };
         let random = RefCell::new(&mut self.random);
         let host = SimHost::new(&self.core, (self.clock, log_time), random, &self.routing_table);
         let mut requests = Vec::new();
         if let Some((ticket, answer)) = answer {
-            front.connection.answer(ticket, answer, &host, &mut requests);
+            conn.connection.answer(ticket, answer, &host, &mut requests);
         }
-        front.connection.tick(&host, &mut requests);
-        while front.connection.accepts()
-            && let Some(args) = front.unread.pop_front()
+        conn.connection.tick(&host, &mut requests);
+        while conn.connection.accepts()
+            && let Some(args) = conn.unread.pop_front()
         {
-            front.connection.command(&args, &host, &mut requests);
+            conn.connection.command(&args, &host, &mut requests);
         }
-        let written = front.connection.output().split();
-        front.output.extend_from_slice(&written);
-        while let ReplyParse::Reply(reply) = front.parser.parse(&mut front.output) {
+        let written = conn.connection.output().split();
+        conn.output.extend_from_slice(&written);
+        while let ReplyParse::Reply(reply) = conn.parser.parse(&mut conn.output) {
             self.outputs.push(NodeOutput::Reply { connection: id, reply });
         }
-        let until = front.connection.deadline();
-        if std::mem::replace(&mut front.waits_until, until) != until
+        let until = conn.connection.deadline();
+        if std::mem::replace(&mut conn.waits_until, until) != until
             && let Some(at) = until
         {
             self.outputs.push(NodeOutput::Timer(at, Step::Waited(id, at)));

@@ -106,36 +106,43 @@ impl ShadowLog {
         let indexes = base.index.0 + 1..=recovered.last().index.0;
         let id = |index| Some(LogId::new(recovered.term_at(Index(index))?, Index(index)));
         let entries = indexes.filter_map(id).collect();
-        let has = Run { base, entries };
+        let current = Run { base, entries };
         let hard_state = recovered.hard_state;
-        Self { member, durable: has.clone(), has, hard_state, in_flight: VecDeque::new() }
+        Self {
+            member,
+            durable: current.clone(),
+            has: current,
+            hard_state,
+            in_flight: VecDeque::new(),
+        }
     }
 
     /// Returns the first entry that was durable in this log and is missing from the recovered log
-    /// `now`.
+    /// `recovered`.
     ///
     /// Entries that an in-flight batch would truncate are exempt, since any part of the batch may
     /// have reached the disk. So is the whole log if a conflicting snapshot replaced it.
-    pub(super) fn lost_in(&self, now: &Self) -> Option<LogId> {
-        let base = now.has.base;
+    pub(super) fn lost_in(&self, recovered: &Self) -> Option<LogId> {
+        let base = recovered.has.base;
         if self.durable.get(base.index).is_some_and(|before| before != base) {
             return None;
         }
         let truncated = self.in_flight.iter().filter_map(|change| change.truncate_from).min();
-        let stays = |id: &LogId| truncated.is_none_or(|from| id.index < from);
-        let after = |id: &LogId| id.index > base.index && stays(id);
-        let lost = |id: &LogId| now.has.get(id.index) != Some(*id);
-        if self.durable.base.index > now.last().index {
+        let is_kept = |id: &LogId| truncated.is_none_or(|from| id.index < from);
+        let after = |id: &LogId| id.index > base.index && is_kept(id);
+        let lost = |id: &LogId| recovered.has.get(id.index) != Some(*id);
+        if self.durable.base.index > recovered.last().index {
             return Some(self.durable.base);
         }
         self.durable.entries.iter().copied().filter(after).find(lost)
     }
 
-    /// Returns the durable term and vote if the recovered log `now` has lost them.
-    pub(super) fn forgotten_in(&self, now: &Self) -> Option<HardState> {
+    /// Returns the durable term and vote if the recovered log `recovered` has lost them.
+    pub(super) fn forgotten_in(&self, recovered: &Self) -> Option<HardState> {
         let HardState { term, vote } = self.hard_state;
-        let later = now.hard_state.term > term;
-        let same = now.hard_state.term == term && (vote.is_none() || now.hard_state.vote == vote);
+        let later = recovered.hard_state.term > term;
+        let same = recovered.hard_state.term == term
+            && (vote.is_none() || recovered.hard_state.vote == vote);
         (!later && !same).then_some(self.hard_state)
     }
 
@@ -193,17 +200,24 @@ mod tests {
     use super::*;
 
     fn shadow(terms: &[u64]) -> ShadowLog {
-        let entries = terms.iter().zip(1..).map(|(&term, at)| LogId::new(Term(term), Index(at)));
-        let has = Run { base: LogId::ZERO, entries: entries.collect() };
+        let entries =
+            terms.iter().zip(1..).map(|(&term, index)| LogId::new(Term(term), Index(index)));
+        let current = Run { base: LogId::ZERO, entries: entries.collect() };
         let member = Member::new(NodeId(1), Incarnation(1), ReplicaId(1));
         let hard_state = HardState::default();
-        ShadowLog { member, durable: has.clone(), has, hard_state, in_flight: VecDeque::new() }
+        ShadowLog {
+            member,
+            durable: current.clone(),
+            has: current,
+            hard_state,
+            in_flight: VecDeque::new(),
+        }
     }
 
     /// The sync of a truncation may fail and stop the process, leaving the truncation's effect
     /// unknown.
     #[test]
-    fn what_is_being_truncated_may_be_gone_and_nothing_else() {
+    fn only_truncated_entries_may_be_lost() {
         let mut before = shadow(&[1, 1, 2]);
         let (cut, replaced) = (shadow(&[1, 1]), shadow(&[1, 1, 3]));
         assert!(before.lost_in(&cut).is_some() && before.lost_in(&replaced).is_some());

@@ -30,28 +30,39 @@ const DIRECTORY: &str = "data";
 pub(super) type StartFailure = String;
 
 /// Returns a node's description as its peers know it.
-pub(super) fn info(id: NodeId, incarnation: Incarnation, level: ClusterVersion) -> NodeInfo {
+pub(super) fn info(
+    id: NodeId,
+    incarnation: Incarnation,
+    cluster_version: ClusterVersion,
+) -> NodeInfo {
     let readiness = Readiness::Starting;
-    NodeInfo { id, incarnation, readiness, level, level_max: level, ..NodeInfo::default() }
+    NodeInfo {
+        id,
+        incarnation,
+        readiness,
+        level: cluster_version,
+        level_max: cluster_version,
+        ..NodeInfo::default()
+    }
 }
 
-/// Formats a disk, and records each group's initial members. `founders` is empty for a node that
-/// joins later.
+/// Formats a disk, and records each group's initial members. `initial_members` is empty for a node
+/// that joins later.
 pub(super) fn format(
     disk: &SimDisk,
     node: NodeId,
-    (incarnation, level): (Incarnation, ClusterVersion),
-    founders: &[(GroupId, Vec<Member>)],
+    (incarnation, cluster_version): (Incarnation, ClusterVersion),
+    initial_members: &[(GroupId, Vec<Member>)],
 ) -> Result<(), StartFailure> {
     let path = Path::new(DIRECTORY);
     let format = Format { cluster: 1, node, incarnation };
     Directory::format(disk, path, format).map_err(text)?;
     let opened = Directory::open(disk.clone(), path, Expected::default());
     let mut directory = opened.map_err(text)?;
-    directory.raise_level(level).map_err(text)?;
-    if !founders.is_empty() {
-        for (group, founders) in founders {
-            directory.set_initial(*group, founders.clone()).map_err(text)?;
+    directory.raise_level(cluster_version).map_err(text)?;
+    if !initial_members.is_empty() {
+        for (group, initial_members) in initial_members {
+            directory.set_initial(*group, initial_members.clone()).map_err(text)?;
         }
     }
     Ok(())
@@ -79,12 +90,12 @@ pub(super) fn remove_indexes(disk: &SimDisk) -> Result<(), StartFailure> {
     Ok(())
 }
 
-/// Starts a node that supports cluster versions up to `newest`. Only the groups in `lacks` may have
-/// lost their state.
+/// Starts a node that supports cluster versions up to `max_version`. Only the groups in
+/// `lost_states` may have lost their state.
 pub(super) fn open(
     config: &StoreConfig,
-    (node, newest): (NodeId, ClusterVersion),
-    (disk, engine, lacks): (SimDisk, MemoryEngine, &BTreeSet<GroupId>),
+    (node, max_version): (NodeId, ClusterVersion),
+    (disk, engine, lost_states): (SimDisk, MemoryEngine, &BTreeSet<GroupId>),
     peers: Vec<NodeInfo>,
     (now, wall): (Instant, LogTime),
     random: &mut Random,
@@ -92,8 +103,8 @@ pub(super) fn open(
     let path = Path::new(DIRECTORY);
     let expected = Expected { node: Some(node), cluster: None };
     let mut directory = Directory::open(disk.clone(), path, expected).map_err(text)?;
-    if directory.level() > newest {
-        return Err(format!("the directory has level {}", directory.level()));
+    if directory.level() > max_version {
+        return Err(format!("the directory has cluster version {}", directory.level()));
     }
     let mut engine = engine;
     let log_config = log_config(config, directory.identity().incarnation, random.number());
@@ -103,7 +114,7 @@ pub(super) fn open(
     let recovered = bootstrap_groups(&mut log, groups, &mut directory).map_err(text)?;
     let identity = directory.identity().clone();
     let me = info(identity.node, identity.incarnation, directory.level());
-    let me = NodeInfo { boot: directory.boots(), level_max: newest, ..me };
+    let me = NodeInfo { boot: directory.boots(), level_max: max_version, ..me };
     let mut core = Core::new(me.clone(), config.group.clone(), peers, directory.removed());
     core.set_time(now, wall);
     core.set_reads_slow(config.reads_are_slow);
@@ -123,7 +134,7 @@ pub(super) fn open(
                 shadow_logs.push((group, ShadowLog::of(member, &replica.opened.recovered)));
                 replicas.push(*replica);
             }
-            Found::Lost(replica) if lacks.contains(&group) => {
+            Found::Lost(replica) if lost_states.contains(&group) => {
                 core.withhold(group);
                 lost.push(replica);
             }
@@ -131,7 +142,7 @@ pub(super) fn open(
             Found::Differs => core.withhold(group),
         }
     }
-    let founding = notes::founding_configuration(&directory);
+    let initial_configuration = notes::founding_configuration(&directory);
     let (directory, transfers) =
         (Arc::new(Mutex::new(directory)), Transfers::new(snapshots.clone()));
     let mut stage = Stage::new(engine, transfers, directory, config.raft.clone(), node.0 << 8);
@@ -144,13 +155,13 @@ pub(super) fn open(
     let has_controller = controller.is_some();
     let configuration = controller
         .and_then(|machine| kontiki_apply::configuration(CONTROLLER, machine))
-        .or(founding);
+        .or(initial_configuration);
     if let Some(configuration) = configuration {
         core.set_configuration(configuration);
     }
     let log = LogStage::new(log, snapshots, config.disk.clone(), random.fork());
     let migration = MigrationTask::new(config, &me, has_controller);
-    let stage = ApplyStage::new(stage, newest);
+    let stage = ApplyStage::new(stage, max_version);
     let mut running = Running::new(me, core, log, stage, migration, random.fork(), (now, wall));
     running.lost = lost;
     for (group, shadow) in shadow_logs {

@@ -40,15 +40,16 @@ impl StoreCluster {
     /// Restores a node's lost states from its peers, where possible.
     pub(super) fn give_states(&mut self, to: NodeId) {
         let running = self.nodes.get(&to).and_then(|node| node.running.as_ref());
-        let groups: Vec<GroupId> =
-            running.map_or(Vec::new(), |running| running.lost.iter().map(|it| it.group).collect());
+        let groups: Vec<GroupId> = running.map_or(Vec::new(), |running| {
+            running.lost.iter().map(|replica| replica.group).collect()
+        });
         for group in groups {
             let peers = self.running().into_iter();
             let peer = peers.filter(|&peer| peer != to).find(|&peer| self.has_replica(group, peer));
             let Some(peer) = peer else { continue };
             match self.fetch(to, peer, group) {
                 Some(meta) => {
-                    self.note(|| format!("{peer} gives {to} the state of {group} at {}", meta.id));
+                    self.note(|| format!("{peer} sends {to} the state of {group} at {}", meta.id));
                     self.at(to, |node| node.adopt(group, meta));
                 }
                 None => self.at(peer, |node| node.build_snapshot(group)),
@@ -78,8 +79,8 @@ fn copy(
     let mut reader = from.read(group, meta.id)?;
     let mut receiver = into.receive(group, meta.clone())?;
     while !receiver.is_complete() {
-        let at = receiver.offset();
-        receiver.write_chunk(at, &reader.read_chunk(at, PART)?)?;
+        let offset = receiver.offset();
+        receiver.write_chunk(offset, &reader.read_chunk(offset, PART)?)?;
     }
     receiver.finish().map(drop)
 }

@@ -46,10 +46,10 @@ impl Swarm {
     pub(super) fn recover(&mut self) -> Checked {
         self.cluster.watch_for_installs(false);
         self.end_moves();
-        for at in 0..self.plan.faults.len() {
+        for index in 0..self.plan.faults.len() {
             // Keep faults that are still waiting for their trigger from firing.
-            self.struck[at].tries = u32::MAX / 2;
-            self.end_fault(at);
+            self.struck[index].tries = u32::MAX / 2;
+            self.end_fault(index);
         }
         for node in self.cluster.node_ids() {
             self.cluster.pause(node, Duration::ZERO);
@@ -63,25 +63,26 @@ impl Swarm {
             }
             self.set(self.cluster.now(), Alarm::Restart(node));
         }
-        let begun = self.cluster.now();
+        let start = self.cluster.now();
         // Every group must elect a leader, and then all repairs and migrations must finish.
-        let all_led = |swarm: &Self| {
+        let all_have_leaders = |swarm: &Self| {
             let mut groups = swarm.cluster.groups().into_iter();
             groups.all(|group| swarm.cluster.leader_of(group).is_some())
         };
-        if !self.run_until(begun + ELECT_WITHIN, all_led)? {
-            return liveness(format!("nobody leads {ELECT_WITHIN:?} after the last fault"));
+        if !self.run_until(start + ELECT_WITHIN, all_have_leaders)? {
+            return liveness(format!("no leader {ELECT_WITHIN:?} after the last fault"));
         }
-        let repaired = self.run_until(begun + REPAIR_WITHIN, |swarm| {
+        let repaired = self.run_until(start + REPAIR_WITHIN, |swarm| {
             swarm.operator.is_done() && swarm.cluster.all_run() && swarm.moves_are_over()
         })?;
         if !repaired {
             let (goals, running) = (self.operator.goals(), self.cluster.running());
             let moves = self.slot_admin.as_ref().map_or(&[][..], |slot_admin| slot_admin.left());
-            let unsettled = self.unsettled();
+            let pending_groups = self.unsettled();
             return liveness(format!(
-                "{REPAIR_WITHIN:?} after the last fault {goals:?} are to do, {running:?} run, \
-                 {moves:?} are under way, {unsettled:?} have not begun or lack replicas"
+                "{REPAIR_WITHIN:?} after the last fault {goals:?} are pending, {running:?} are \
+                 running, {moves:?} are migrating, {pending_groups:?} are not bootstrapped or \
+                 lack replicas"
             ));
         }
         // The recovered cluster must serve the workload, and then drain.
@@ -93,7 +94,7 @@ impl Swarm {
         }
         self.is_serving = false;
         if !self.run_until(self.cluster.now() + FINISH_WITHIN, Self::all_clients_idle)? {
-            return liveness("calls are not answered, or given up".to_owned());
+            return liveness("calls neither complete nor time out".to_owned());
         }
         Ok(())
     }
@@ -103,17 +104,17 @@ impl Swarm {
         if !self
             .run_until(self.cluster.now() + CATCH_UP_WITHIN, |swarm| swarm.lagging().is_empty())?
         {
-            let behind = self.lagging().join("; ");
-            return liveness(format!("the replicas do not come level: {behind}"));
+            let lagging = self.lagging().join("; ");
+            return liveness(format!("the replicas do not catch up: {lagging}"));
         }
         self.look()?;
         self.verify_slots()?;
         let nodes = self.members();
         if nodes.is_empty() {
-            return liveness("nobody leads in the end".to_owned());
+            return liveness("no leader at the end".to_owned());
         }
-        for (at, key) in StringWorkload::keys().into_iter().enumerate() {
-            let reply = self.read(nodes[at % nodes.len()], &key)?;
+        for (index, key) in StringWorkload::keys().into_iter().enumerate() {
+            let reply = self.read(nodes[index % nodes.len()], &key)?;
             self.strings.audit(&key, &reply)?;
         }
         self.verify_queues(&nodes)?;
@@ -128,9 +129,9 @@ impl Swarm {
             Verdict::Linearizable(effort) => self.linearizable += effort.groups,
             Verdict::NoVerdict(_) => self.no_verdict += 1,
             Verdict::Violation(violation) => {
-                let seen = violation.to_string();
+                let message = violation.to_string();
                 self.unordered = Some(violation);
-                return Err(Violation::new("Linearizability", seen));
+                return Err(Violation::new("Linearizability", message));
             }
         }
         Ok(())
@@ -156,23 +157,23 @@ impl Swarm {
             dead
         };
         if !self.run_until(self.cluster.now() + DELETE_WITHIN, |swarm| dead(swarm).is_empty())? {
-            let seen = format!("{DELETE_WITHIN:?} later there are {}", dead(self).join(", "));
-            return Err(Violation::new("Nothing dead is left", seen));
+            let message = format!("{DELETE_WITHIN:?} later there are {}", dead(self).join(", "));
+            return Err(Violation::new("Garbage is collected", message));
         }
-        let Some(known) = self.cluster.configuration() else { return Ok(()) };
+        let Some(configuration) = self.cluster.configuration() else { return Ok(()) };
         for group in data_groups(self) {
-            let owned = known.slots_of(Some(group));
+            let owned = configuration.slots_of(Some(group));
             for node in self.members_of(group) {
-                let Some(holdings) = self.cluster.holdings(group, node) else { continue };
-                let serving = holdings.serving();
+                let Some(owned_slots) = self.cluster.holdings(group, node) else { continue };
+                let serving = owned_slots.serving();
                 if serving != owned {
-                    let seen = format!("{group} at {node} serves {serving}, and has {owned}");
-                    return Err(Violation::new("Every slot is served by its owner", seen));
+                    let message = format!("{group} at {node} serves {serving}, and has {owned}");
+                    return Err(Violation::new("Every slot is served by its owner", message));
                 }
-                let open = holdings.exports().len() + holdings.imports().len();
+                let open = owned_slots.exports().len() + owned_slots.imports().len();
                 if open > 0 {
-                    let seen = format!("{group} at {node} has {open} parts of moves open");
-                    return Err(Violation::new("Of a move nothing is left", seen));
+                    let message = format!("{group} at {node} has {open} open migrations");
+                    return Err(Violation::new("Migrations leave no state behind", message));
                 }
             }
         }
@@ -211,12 +212,12 @@ impl Swarm {
     /// Describes the leaderless groups, and the voters that have not applied their leader's whole
     /// log.
     fn lagging(&self) -> Vec<String> {
-        let mut behind = Vec::new();
+        let mut lagging = Vec::new();
         for group in self.cluster.groups() {
             let leader = self.cluster.leader_of(group);
             let status = leader.and_then(|leader| self.cluster.status_of(group, leader));
             let Some(status) = status else {
-                behind.push(format!("{group}: nobody leads"));
+                lagging.push(format!("{group}: no leader"));
                 continue;
             };
             let last = status.raft.last.index;
@@ -224,20 +225,20 @@ impl Swarm {
                 let applied = self.cluster.applied_of(group, voter.node);
                 if applied != Some(last) {
                     let node = voter.node;
-                    behind.push(format!("{group}: {node} applied {applied:?} of {last}"));
+                    lagging.push(format!("{group}: {node} applied {applied:?} of {last}"));
                 }
             }
         }
-        behind
+        lagging
     }
 
     /// Reads a key at `node` with a new client, and records the read in the history.
     fn read(&mut self, node: NodeId, key: &str) -> Result<kontiki_resp::Reply, Violation> {
-        let asked = self.cluster.now();
+        let sent_at = self.cluster.now();
         let words = ["GET", key];
         let reply = self.ask_finally(node, &Call::new(&words))?;
         let (number, at) = (self.clients.len(), self.cluster.now());
-        self.record(number, Request::command(&words), asked, Some(reply.clone()), at)?;
+        self.record(number, Request::command(&words), sent_at, Some(reply.clone()), at)?;
         Ok(reply)
     }
 
@@ -248,22 +249,24 @@ impl Swarm {
         call: &Call,
     ) -> Result<kontiki_resp::Reply, Violation> {
         let client = self.cluster.client(node);
-        let asked = self.cluster.now();
+        let sent_at = self.cluster.now();
         self.cluster.call(client, call);
-        let end = asked + READ_WITHIN;
+        let end = sent_at + READ_WITHIN;
         while self.cluster.now() < end {
             if self.cluster.is_free(client) {
                 break;
             }
             match self.cluster.wait(end)? {
-                Some(crate::store_cluster::Woken::Alarm(number)) => {
+                Some(crate::store_cluster::Wakeup::Alarm(number)) => {
                     self.handle_alarm(self.alarms[number as usize])?;
                 }
                 Some(_) | None => {
-                    let ended = self.cluster.take_ended();
-                    if let Some(ended) = ended.into_iter().find(|ended| ended.client == client) {
-                        let reply = ended.reply().cloned();
-                        if let Some(reply) = reply.filter(|_| ended.error().is_none()) {
+                    let completed = self.cluster.take_ended();
+                    if let Some(completed) =
+                        completed.into_iter().find(|completed| completed.client == client)
+                    {
+                        let reply = completed.reply().cloned();
+                        if let Some(reply) = reply.filter(|_| completed.error().is_none()) {
                             return Ok(reply);
                         }
                     }
@@ -288,8 +291,8 @@ impl Swarm {
                 let Some((index, state)) = self.cluster.state_hash_of(group, node) else {
                     continue;
                 };
-                let (other, known) = *states.entry((group, index)).or_insert((node, state));
-                if known != state {
+                let (other, first_state) = *states.entry((group, index)).or_insert((node, state));
+                if first_state != state {
                     return Err(Violation::new(
                         "Replicas at the same position have the same state",
                         format!(
@@ -301,15 +304,15 @@ impl Swarm {
             }
             let Some((segments, inputs, _)) = self.cluster.sizes(node) else { continue };
             let config = &self.plan.config;
-            let keeps = config.group.log_keep_bytes * 4 * groups.len() as u64;
-            let of_collections = if self.plan.of_collections > 0 { OF_COLLECTIONS } else { 0 };
-            let of_ledgers = if self.plan.bank_clients > 0 { OF_LEDGERS } else { 0 };
-            let slack = SEGMENT_SLACK * config.segment_bytes + of_collections + of_ledgers;
-            let bound = keeps + slack;
+            let retained = config.group.log_keep_bytes * 4 * groups.len() as u64;
+            let collections_slack = if self.plan.of_collections > 0 { OF_COLLECTIONS } else { 0 };
+            let bank_slack = if self.plan.bank_clients > 0 { OF_LEDGERS } else { 0 };
+            let slack = SEGMENT_SLACK * config.segment_bytes + collections_slack + bank_slack;
+            let bound = retained + slack;
             if segments > bound || inputs > INPUTS_MAX {
                 return Err(Violation::new(
                     "Everything is bounded",
-                    format!("{node} has {segments} bytes of log and {inputs} inputs that wait"),
+                    format!("{node} has {segments} bytes of log and {inputs} queued inputs"),
                 ));
             }
         }
@@ -317,8 +320,8 @@ impl Swarm {
     }
 }
 
-fn liveness(seen: String) -> Checked {
-    Err(Violation::new("Liveness", seen))
+fn liveness(message: String) -> Checked {
+    Err(Violation::new("Liveness", message))
 }
 
 /// The linearizability checker's step budget.

@@ -51,18 +51,18 @@ impl GroupBootstrap {
     }
 
     /// Returns the controller's bootstrap node, once sharding is due. The node's disk must satisfy
-    /// `is_sound`.
+    /// `is_healthy`.
     pub(super) fn shares(
         &mut self,
         now: Instant,
         cluster: &StoreCluster,
-        is_sound: impl Fn(NodeId) -> bool,
+        is_healthy: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         if self.is_shared || self.shares_at.is_none_or(|at| at > now) {
             return None;
         }
         let chosen = self.controller.or_else(|| {
-            let node = cluster.leader_of(FIRST_GROUP).filter(|&node| is_sound(node))?;
+            let node = cluster.leader_of(FIRST_GROUP).filter(|&node| is_healthy(node))?;
             Some((node, cluster.incarnation(node)))
         });
         self.controller = chosen;
@@ -78,8 +78,8 @@ impl GroupBootstrap {
 impl Swarm {
     /// Returns an id for a new group: one that is unused and has no replicas left.
     pub(super) fn free_group(&self) -> Option<GroupId> {
-        let known = self.cluster.configuration()?;
-        let groups: BTreeSet<GroupId> = known.groups().map(|(id, _)| id).collect();
+        let configuration = self.cluster.configuration()?;
+        let groups: BTreeSet<GroupId> = configuration.groups().map(|(id, _)| id).collect();
         if groups.len() >= GROUPS_MAX || !self.cluster.all_run() {
             return None;
         }
@@ -90,9 +90,9 @@ impl Swarm {
     /// Bootstraps and replicates joined groups, and removes departed ones.
     pub(super) fn tend_groups(&mut self) {
         self.tend_controller();
-        let Some(known) = self.cluster.configuration() else { return };
+        let Some(configuration) = self.cluster.configuration() else { return };
         self.cluster.remove_gone();
-        let joined = known.groups().filter(|(_, entry)| entry.joined > 0);
+        let joined = configuration.groups().filter(|(_, entry)| entry.joined > 0);
         for (id, entry) in joined {
             let group = GroupRef { id, joined: entry.joined };
             if self.bootstrap.spread.contains(&group) {
@@ -101,12 +101,12 @@ impl Swarm {
             let mut nodes = entry.nodes.iter().copied();
             let claim = self.bootstrap.claims.get(&group).copied().or_else(|| {
                 let suspects = &self.damage_map.suspects;
-                let is_sound = |node: &NodeId| {
+                let is_healthy = |node: &NodeId| {
                     self.cluster.is_running(*node)
                         && !suspects.contains(node)
                         && !self.swapped.contains(node)
                 };
-                let node = nodes.find(is_sound)?;
+                let node = nodes.find(is_healthy)?;
                 Some((node, self.cluster.incarnation(node)))
             });
             let Some((node, incarnation)) = claim else { continue };
@@ -135,23 +135,23 @@ impl Swarm {
         }
     }
 
-    /// Returns whether every node with a replica of `like` has a replica of `group`, too. Adds
+    /// Returns whether every node with a replica of `reference` has a replica of `group`, too. Adds
     /// missing replicas.
-    fn is_spread(&mut self, group: GroupId, like: GroupId) -> bool {
-        let voters = |of| {
-            let leader = self.cluster.leader_of(of)?;
-            let membership = self.cluster.membership_of(of, leader)?;
+    fn is_spread(&mut self, group: GroupId, reference: GroupId) -> bool {
+        let voters = |target| {
+            let leader = self.cluster.leader_of(target)?;
+            let membership = self.cluster.membership_of(target, leader)?;
             Some(membership.voters.iter().map(|voter| voter.node).collect::<BTreeSet<NodeId>>())
         };
-        let Some(there) = voters(group) else { return false };
+        let Some(current) = voters(group) else { return false };
         // The reference group may have left.
-        let all = match self.cluster.groups().contains(&like) {
-            true => voters(like),
+        let all = match self.cluster.groups().contains(&reference) {
+            true => voters(reference),
             false => Some(BTreeSet::new()),
         };
         let Some(all) = all else { return false };
         let leaving: BTreeSet<NodeId> = self.operator.leaving().collect();
-        let missing = all.into_iter().filter(|node| !there.contains(node));
+        let missing = all.into_iter().filter(|node| !current.contains(node));
         let missing: Vec<_> = missing.filter(|node| !leaving.contains(node)).collect();
         for &node in &missing {
             let goal = Goal::Add(node);
@@ -159,27 +159,27 @@ impl Swarm {
                 self.add_goal_first(goal);
             }
         }
-        missing.is_empty() && there.len() > 1
+        missing.is_empty() && current.len() > 1
     }
 
     /// Describes the joined groups that are not yet bootstrapped or fully replicated.
     pub(super) fn unsettled(&self) -> Vec<String> {
-        let Some(known) = self.cluster.configuration() else { return Vec::new() };
-        let mut unsettled = Vec::new();
+        let Some(configuration) = self.cluster.configuration() else { return Vec::new() };
+        let mut pending = Vec::new();
         if let Some((node, incarnation)) = self.bootstrap.controller
             && !self.bootstrap.is_controller_spread
         {
             let now = self.cluster.incarnation(node);
-            unsettled.push(format!("the controller of {node} ({incarnation:?}, now {now:?})"));
+            pending.push(format!("the controller of {node} ({incarnation:?}, now {now:?})"));
         }
-        for (id, entry) in known.groups().filter(|(_, entry)| entry.joined > 0) {
+        for (id, entry) in configuration.groups().filter(|(_, entry)| entry.joined > 0) {
             let group = GroupRef { id, joined: entry.joined };
             if !self.bootstrap.spread.contains(&group) {
                 let claim = self.bootstrap.claims.get(&group);
                 let now = claim.map(|(node, _)| self.cluster.incarnation(*node));
-                unsettled.push(format!("{group:?} of {claim:?}, now {now:?}"));
+                pending.push(format!("{group:?} of {claim:?}, now {now:?}"));
             }
         }
-        unsettled
+        pending
     }
 }

@@ -36,7 +36,7 @@ pub use summary::Summary;
 use crate::history::History;
 use crate::invariants::{Checked, Violation};
 use crate::linearizability;
-use crate::store_cluster::{MoveStep, StoreCluster, Woken};
+use crate::store_cluster::{MoveStep, StoreCluster, Wakeup};
 use group_operator::GroupBootstrap;
 use nemesis::damage_map::DamageMap;
 use nemesis::faults::ActiveFault;
@@ -47,8 +47,8 @@ use slot_operator::SlotOperator;
 use workloads::bank::Bank;
 use workloads::clients::Client;
 use workloads::collections::Collections;
-use workloads::strings::StringWorkload;
 use workloads::queues::Queues;
+use workloads::strings::StringWorkload;
 
 /// Overrides for the parameters that a seed would choose.
 #[derive(Clone, Debug, Default)]
@@ -205,7 +205,7 @@ pub fn run(seed: u64, config: &SwarmConfig) -> Report {
     let mut swarm = Swarm::new(plan, config);
     let violation = swarm.run(config).err();
     let faults = swarm.plan.faults.iter().enumerate();
-    let plan = faults.map(|(at, fault)| (at, fault.at, fault.kind)).collect();
+    let plan = faults.map(|(index, fault)| (index, fault.at, fault.kind)).collect();
     let slot_admin = swarm.slot_admin.as_ref();
     Report {
         seed,
@@ -250,13 +250,13 @@ impl Swarm {
             cluster.keep_trace();
         }
         let start = cluster.now();
-        let struck = plan.faults.iter().map(|_| ActiveFault::default()).collect();
+        let active_faults = plan.faults.iter().map(|_| ActiveFault::default()).collect();
         Self {
             plan,
             cluster,
             start,
             alarms: Vec::new(),
-            struck,
+            struck: active_faults,
             cast: Vec::new(),
             counts: [0; FaultKind::ALL.len()],
             damage_map: DamageMap::default(),
@@ -287,10 +287,10 @@ impl Swarm {
     }
 
     fn run(&mut self, config: &SwarmConfig) -> Checked {
-        for (at, fault) in self.plan.faults.clone().into_iter().enumerate() {
-            let is_wanted = config.only_faults.as_ref().is_none_or(|only| only.contains(&at));
+        for (index, fault) in self.plan.faults.clone().into_iter().enumerate() {
+            let is_wanted = config.only_faults.as_ref().is_none_or(|only| only.contains(&index));
             if is_wanted && fault.at < self.plan.faults_until {
-                self.set(self.start + fault.at, Alarm::FaultBegins(at));
+                self.set(self.start + fault.at, Alarm::FaultBegins(index));
             }
         }
         self.set(self.start + LOOK, Alarm::Look);
@@ -311,29 +311,29 @@ impl Swarm {
         self.alarms.push(alarm);
     }
 
-    /// Runs the simulation until `enough` holds or time `end`. Returns whether `enough` held.
+    /// Runs the simulation until `condition` holds or time `end`. Returns whether `condition` held.
     fn run_until(
         &mut self,
         end: Instant,
-        enough: impl Fn(&Self) -> bool,
+        condition: impl Fn(&Self) -> bool,
     ) -> Result<bool, Violation> {
         loop {
-            if enough(self) {
+            if condition(self) {
                 return Ok(true);
             }
             match self.cluster.wait(end)? {
-                None => return Ok(enough(self)),
-                Some(Woken::Alarm(number)) => self.handle_alarm(self.alarms[number as usize])?,
-                Some(Woken::Something) => self.handle_results()?,
+                None => return Ok(condition(self)),
+                Some(Wakeup::Alarm(number)) => self.handle_alarm(self.alarms[number as usize])?,
+                Some(Wakeup::Something) => self.handle_results()?,
             }
         }
     }
 
     fn handle_alarm(&mut self, alarm: Alarm) -> Checked {
         match alarm {
-            Alarm::FaultBegins(at) => self.begin_fault(at),
-            Alarm::FaultEnds(at) => {
-                self.end_fault(at);
+            Alarm::FaultBegins(index) => self.begin_fault(index),
+            Alarm::FaultEnds(index) => {
+                self.end_fault(index);
                 Ok(())
             }
             Alarm::Restart(node) => self.restart(node),
@@ -346,20 +346,20 @@ impl Swarm {
                 Ok(())
             }
             Alarm::Client(client, generation) => self.client_alarm(client, generation),
-            Alarm::Worker(at, generation) => {
-                self.worker_alarm(at, generation);
+            Alarm::Worker(index, generation) => {
+                self.worker_alarm(index, generation);
                 Ok(())
             }
-            Alarm::Notary(at, generation) => {
-                self.native_bank_alarm(at, generation);
+            Alarm::Notary(index, generation) => {
+                self.native_bank_alarm(index, generation);
                 Ok(())
             }
-            Alarm::Bookkeeper(at, generation) => {
-                self.bank_alarm(at, generation);
+            Alarm::Bookkeeper(index, generation) => {
+                self.bank_alarm(index, generation);
                 Ok(())
             }
-            Alarm::Collection(at, generation) => {
-                self.collection_alarm(at, generation);
+            Alarm::Collection(index, generation) => {
+                self.collection_alarm(index, generation);
                 Ok(())
             }
             Alarm::Operator => self.operate(),
@@ -367,8 +367,8 @@ impl Swarm {
                 self.move_slots();
                 Ok(())
             }
-            Alarm::Meddle(at) => {
-                self.abort(at);
+            Alarm::Meddle(index) => {
+                self.abort(index);
                 Ok(())
             }
             Alarm::Look => {
@@ -380,21 +380,21 @@ impl Swarm {
 
     fn handle_results(&mut self) -> Checked {
         // Offer each result to the workloads in turn, until its owner consumes it.
-        for ended in self.cluster.take_ended() {
-            let Some(ended) = self.on_queue_reply(ended)? else { continue };
-            let Some(ended) = self.on_bank_reply(ended)? else { continue };
-            if let Some(ended) = self.on_collection_reply(ended) {
-                self.on_connection_reply(ended)?;
+        for completed in self.cluster.take_ended() {
+            let Some(completed) = self.on_queue_reply(completed)? else { continue };
+            let Some(completed) = self.on_bank_reply(completed)? else { continue };
+            if let Some(completed) = self.on_collection_reply(completed) {
+                self.on_connection_reply(completed)?;
             }
         }
-        for answered in self.cluster.take_answered() {
-            let Some(answered) = self.on_native_bank_reply(answered)? else { continue };
-            if let Some(answered) = self.on_slot_operator_reply(answered)? {
-                self.on_session_reply(answered)?;
+        for response in self.cluster.take_answered() {
+            let Some(response) = self.on_native_bank_reply(response)? else { continue };
+            if let Some(response) = self.on_slot_operator_reply(response)? {
+                self.on_session_reply(response)?;
             }
         }
-        for stepped in self.cluster.take_stepped() {
-            self.slots_stepped(stepped);
+        for step in self.cluster.take_stepped() {
+            self.slots_stepped(step);
         }
         for (node, _) in self.cluster.take_exited() {
             self.crashes += 1;

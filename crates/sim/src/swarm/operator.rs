@@ -100,18 +100,18 @@ impl Swarm {
                 }
                 Ok(())
             }
-            Err(why) if !self.cluster.is_excused(node) => {
-                Err(Violation::new("A node starts after a crash", why))
+            Err(error) if !self.cluster.is_excused(node) => {
+                Err(Violation::new("A node starts after a crash", error))
             }
             Err(_) if self.damage_map.suspects.contains(&node) => {
                 self.add_goal(Goal::Rebuild(node));
                 Ok(())
             }
-            Err(why) => {
+            Err(error) => {
                 let failed = self.failed_starts.entry(node).or_default();
                 *failed += 1;
                 if *failed > STARTS_MAX {
-                    return Err(Violation::new("A node starts once its disk is well", why));
+                    return Err(Violation::new("A node starts once its disk is healthy", error));
                 }
                 self.restart_soon(node, START_AGAIN);
                 Ok(())
@@ -160,11 +160,11 @@ impl Swarm {
         let leader = self.cluster.leader_of(group);
         let voters = leader.and_then(|leader| self.cluster.membership_of(group, leader));
         let Some(voters) = voters else { return false };
-        let votes = |node: NodeId| voters.voters.iter().any(|voter| voter.node == node);
+        let is_voter = |node: NodeId| voters.voters.iter().any(|voter| voter.node == node);
         let nodes = self.cluster.node_ids();
-        let spares: Vec<_> = nodes.iter().copied().filter(|&node| !votes(node)).collect();
+        let spares: Vec<_> = nodes.iter().copied().filter(|&node| !is_voter(node)).collect();
         let others: Vec<_> =
-            nodes.into_iter().filter(|&node| votes(node) && node != target).collect();
+            nodes.into_iter().filter(|&node| is_voter(node) && node != target).collect();
         match kind {
             FaultKind::LeadershipTransfer => {
                 let Some(&to) = random.pick(&others) else { return false };
@@ -175,12 +175,12 @@ impl Swarm {
                 self.add_goal(Goal::Add(spare));
             }
             FaultKind::ReplicaRemoved | FaultKind::ReplicaReplaced => {
-                let sound = votes(target)
+                let is_safe = is_voter(target)
                     && voters.voters.len() >= 3
                     && self.operator.is_done()
                     && self.damage_map.may_remove(&self.cluster, target);
                 let spare = random.pick(&spares).copied();
-                if !sound || kind == FaultKind::ReplicaReplaced && spare.is_none() {
+                if !is_safe || kind == FaultKind::ReplicaReplaced && spare.is_none() {
                     return false;
                 }
                 if kind == FaultKind::ReplicaReplaced
@@ -262,13 +262,15 @@ impl Swarm {
         }
         let incarnation = |node| self.cluster.incarnation(node);
         let is_member = |node| membership.members().any(|member| member.node == node);
-        let votes = |node| {
+        let is_voter = |node| {
             let mut voters = membership.voters.iter();
             voters.any(|voter| voter.node == node && voter.incarnation == incarnation(node))
         };
         let kind = match goal {
             // If the replica is still missing later, its addition is queued again.
-            Goal::Add(node) if votes(node) || !self.damage_map.may_add(node, &membership) => None,
+            Goal::Add(node) if is_voter(node) || !self.damage_map.may_add(node, &membership) => {
+                None
+            }
             Goal::Add(node) => Some(ChangeKind::Add(node, incarnation(node))),
             // A disk may have been damaged since the removal was queued. Wait for its repair.
             Goal::Remove(node)
@@ -300,7 +302,7 @@ impl Swarm {
         self.damage_map.is_replaced(node);
         self.failed_starts.remove(&node);
         let formatted = self.cluster.format(node);
-        formatted.map_err(|why| Violation::new("An empty disk can be formatted", why))?;
+        formatted.map_err(|error| Violation::new("An empty disk can be formatted", error))?;
         self.restart(node)?;
         self.add_goal(Goal::Add(node));
         Ok(())

@@ -42,60 +42,65 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) fn of(seed: u64, of: &SwarmConfig) -> Self {
+    pub(super) fn of(seed: u64, overrides: &SwarmConfig) -> Self {
         let mut random = Random::new(seed ^ 0x5eed);
         // Fork, so that consecutive seeds are uncorrelated.
         let mut random = random.fork();
         let drawn = if random.chance(700) { 3 } else { 5 };
-        let voters = of.nodes.unwrap_or(if of.is_calm { 3 } else { drawn });
+        let voters = overrides.nodes.unwrap_or(if overrides.is_calm { 3 } else { drawn });
         let mut config = config(voters, &mut random);
         // Vary the log cache, so that lagging followers are served from memory, from disk or by
         // snapshot.
         let caches = [None, Some(0), Some(1 << 10), Some(4 << 10)];
         config.raft.log_cache_bytes = Random::new(seed ^ 0xcac4e).pick(&caches).copied().flatten();
         // Some groups quiesce early, and rely on node-level liveness to detect a lost leader.
-        let rests = [None, Some(1), Some(2)];
-        let rests = Random::new(seed ^ 0x9e57).pick(&rests).copied().flatten();
-        config.raft.quiesce_after = rests.map(|beats| config.raft.heartbeat * beats);
+        let quiesce_beats = [None, Some(1), Some(2)];
+        let quiesce_beats = Random::new(seed ^ 0x9e57).pick(&quiesce_beats).copied().flatten();
+        config.raft.quiesce_after = quiesce_beats.map(|beats| config.raft.heartbeat * beats);
         config.raft.commits_can_wait = Random::new(seed ^ 0xc0117).chance(700);
         config.reads_are_slow = Random::new(seed ^ 0xd15c).chance(300);
         config.group.alive_interval = config.raft.election_timeout / 3;
         config.group.silent_after = config.raft.election_timeout;
-        if of.is_calm {
+        if overrides.is_calm {
             config.spares = 0;
         }
-        if of.is_sharded {
+        if overrides.is_sharded {
             shard(&mut config, &mut Random::new(seed ^ 0x5a4d));
         }
-        let count = if of.is_calm { 0 } else { random.between(2, 6) };
-        let mut faults: Vec<Fault> = (0..count).map(|at| fault(at == 0, &mut random)).collect();
+        let count = if overrides.is_calm { 0 } else { random.between(2, 6) };
+        let mut faults: Vec<Fault> =
+            (0..count).map(|index| fault(index == 0, &mut random)).collect();
         // Overlap faults: protocol bugs often need a second fault while the first is active.
-        for at in 1..faults.len() {
-            let before = faults[at - 1];
+        for index in 1..faults.len() {
+            let before = faults[index - 1];
             if random.chance(400) {
-                faults[at].at = before.at + random.time(Duration::ZERO, before.length);
+                faults[index].at = before.at + random.time(Duration::ZERO, before.length);
             }
         }
-        if !of.is_calm {
+        if !overrides.is_calm {
             faults.extend(combinations::faults(&config.raft, &mut random));
         }
         faults.sort_by_key(|fault| fault.at);
         let clients = (random.between(3, 5) as usize, random.between(1, 2) as usize);
         // With few writes, a partitioned node's log stays up to date, so it can win an election.
         // That is when leases matter.
-        let is_quiet = !of.is_calm && config.raft.lease.is_some() && random.chance(500);
-        let mut work = Random::new(seed ^ 0x90b5);
-        let (workers, of_collections) = match of.has_types || !of.is_calm && work.chance(400) {
-            true => {
-                let workers = (work.between(1, 2) as usize, work.between(2, 4) as usize);
-                (workers, work.between(3, 4) as usize)
-            }
-            false => ((0, 0), 0),
-        };
+        let is_quiet = !overrides.is_calm && config.raft.lease.is_some() && random.chance(500);
+        let mut workload_random = Random::new(seed ^ 0x90b5);
+        let (workers, collection_clients) =
+            match overrides.has_types || !overrides.is_calm && workload_random.chance(400) {
+                true => {
+                    let workers = (
+                        workload_random.between(1, 2) as usize,
+                        workload_random.between(2, 4) as usize,
+                    );
+                    (workers, workload_random.between(3, 4) as usize)
+                }
+                false => ((0, 0), 0),
+            };
         let mut bank_random = Random::new(seed ^ 0xb00c);
-        let has_ledgers = of.has_ledgers || of.is_sharded && bank_random.chance(400);
-        let bank_clients = if has_ledgers { bank_random.between(3, 6) as usize } else { 0 };
-        if of_collections > 0 || has_ledgers {
+        let has_bank = overrides.has_ledgers || overrides.is_sharded && bank_random.chance(400);
+        let bank_clients = if has_bank { bank_random.between(3, 6) as usize } else { 0 };
+        if collection_clients > 0 || has_bank {
             // Large collections and constantly changing ledgers need a higher copy rate to migrate
             // within one attempt.
             let rate = &mut config.moves.copy_bytes_per_second;
@@ -109,7 +114,7 @@ impl Plan {
             clients,
             workers,
             bank_clients,
-            of_collections,
+            of_collections: collection_clients,
             reading,
             faults_until,
             seed,

@@ -30,20 +30,21 @@ pub fn shrink(report: &Report, config: &SwarmConfig) -> Option<Shrunk> {
         }
         best.runs += 1;
         let report = run(seed, &config);
-        let same = report.violation.as_ref().is_some_and(|found| found.property == property);
+        let same =
+            report.violation.as_ref().is_some_and(|violation| violation.property == property);
         if same {
             (best.config, best.report) = (config, report);
         }
         same
     };
-    let mut kept: Vec<usize> =
+    let mut faults: Vec<usize> =
         config.only_faults.clone().unwrap_or_else(|| (0..report.plan.len()).collect());
     // Drop the faults one at a time, last first, since those after the violation are never needed.
-    for at in kept.clone().into_iter().rev() {
-        let without: Vec<_> = kept.iter().copied().filter(|&other| other != at).collect();
+    for index in faults.clone().into_iter().rev() {
+        let without: Vec<_> = faults.iter().copied().filter(|&other| other != index).collect();
         let smaller = SwarmConfig { only_faults: Some(without.clone()), ..best.config.clone() };
         if attempt(&mut best, smaller) {
-            kept = without;
+            faults = without;
         }
     }
     for clients in [(1, 0), (1, 1), (2, 0), (2, 1), (3, 1)] {

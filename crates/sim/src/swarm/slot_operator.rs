@@ -20,7 +20,7 @@ use super::workloads::strings::StringWorkload;
 use super::{Alarm, Swarm, plan};
 use crate::invariants::Violation;
 use crate::random::Random;
-use crate::store_cluster::{Answered, MoveStep, Stepped};
+use crate::store_cluster::{AppliedStep, CompletedRequest, MoveStep};
 
 /// A planned operator task.
 #[derive(Clone, Debug)]
@@ -96,8 +96,8 @@ impl SlotOperator {
             ClientId { incarnation: Incarnation(random.number()), boot: 0, connection: 0x510f };
         let window = FAULTS_UNTIL - FAULTS_FROM;
         let count = random.between(3, 6);
-        let tasks = (0..count).map(|at| {
-            let wait = if at == 0 {
+        let tasks = (0..count).map(|index| {
+            let wait = if index == 0 {
                 random.time(Duration::from_millis(300), Duration::from_secs(2))
             } else {
                 FAULTS_FROM / 2 + random.time(Duration::ZERO, window)
@@ -110,7 +110,7 @@ impl SlotOperator {
                 10..12 => OperatorTask::Join,
                 _ => OperatorTask::Cancel,
             };
-            (start + wait, if at == 0 { wander(&mut random) } else { task })
+            (start + wait, if index == 0 { wander(&mut random) } else { task })
         });
         let tasks = tasks.collect();
         let strikes = random.between(0, 6);
@@ -140,36 +140,36 @@ impl SlotOperator {
         self.left.as_deref().unwrap_or_default()
     }
 
-    /// Returns the controller operation for the task at index `at`, if it can run now.
+    /// Returns the controller operation for the task at index `index`, if it can run now.
     fn decide(
         &mut self,
-        at: usize,
-        known: &Configuration,
+        index: usize,
+        configuration: &Configuration,
         moves: &[Move],
         free: Option<GroupId>,
     ) -> Option<Op> {
         let random = &mut self.random;
-        let plan = |parts| Some(Op::Plan { at: Some(known.epoch()), parts });
-        let (_, task) = self.tasks.get(at)?;
+        let plan = |parts| Some(Op::Plan { at: Some(configuration.epoch()), parts });
+        let (_, task) = self.tasks.get(index)?;
         match task {
             OperatorTask::Wander { slots, before, .. } => {
                 if moves.iter().any(|other| locks(other) && common(&other.slots, slots)) {
                     return None;
                 }
-                let from = known.owner(slots.first()?)?;
-                let of_one = slots.iter().filter(|&slot| known.owner(slot) == Some(from));
-                let others = staying(known, Some(from));
+                let from = configuration.owner(slots.first()?)?;
+                let owned = slots.iter().filter(|&slot| configuration.owner(slot) == Some(from));
+                let others = staying(configuration, Some(from));
                 let back = before.filter(|to| others.contains(to) && random.chance(700));
                 let to = back.or_else(|| random.pick(&others).copied())?;
-                plan(vec![(of_one.collect(), to)])
+                plan(vec![(owned.collect(), to)])
             }
             OperatorTask::Exchange { .. } => {
-                let groups = staying(known, None);
-                let one = *random.pick(&groups)?;
-                let other = *random.pick(&staying(known, Some(one)))?;
+                let groups = staying(configuration, None);
+                let a = *random.pick(&groups)?;
+                let other = *random.pick(&staying(configuration, Some(a)))?;
                 let mut parts = Vec::new();
-                for (from, to) in [(one, other), (other, one)] {
-                    let slots = known.slots_of(Some(from));
+                for (from, to) in [(a, other), (other, a)] {
+                    let slots = configuration.slots_of(Some(from));
                     let of_family = |slot: &Slot| slots.contains(*slot);
                     let families: Vec<_> = family_slots().into_iter().filter(of_family).collect();
                     let mut part: Vec<Slot> = random.pick(&families).copied().into_iter().collect();
@@ -184,48 +184,49 @@ impl SlotOperator {
                 plan(parts)
             }
             OperatorTask::Rebalance => {
-                let parts = balance::plan(known, moves.iter(), &Loads::new());
-                let most = Cut { slots_max: 2000, ..Cut::default() };
-                let parts = balance::cut(&parts, &Loads::new(), most);
+                let parts = balance::plan(configuration, moves.iter(), &Loads::new());
+                let cut = Cut { slots_max: 2000, ..Cut::default() };
+                let parts = balance::cut(&parts, &Loads::new(), cut);
                 if parts.is_empty() { None } else { plan(parts) }
             }
             OperatorTask::Cancel => {
-                let planned = moves.iter().filter(|it| matches!(it.phase, Phase::Planned));
-                let tags: Vec<_> = planned.map(|it| it.tag).collect();
+                let planned =
+                    moves.iter().filter(|migration| matches!(migration.phase, Phase::Planned));
+                let tags: Vec<_> = planned.map(|migration| migration.tag).collect();
                 let tag = *random.pick(&tags)?;
                 let then = if random.chance(700) { Then::Cancel } else { Then::Retry };
                 Some(Op::Abort { tag, then, why: Why::Asked })
             }
             OperatorTask::Leave => {
-                let groups = staying(known, None);
+                let groups = staying(configuration, None);
                 let group = *random.pick(&groups).filter(|_| groups.len() > 1)?;
                 Some(Op::Leave { groups: vec![group] })
             }
             OperatorTask::Join => {
-                let (_, other) = known.groups().next()?;
+                let (_, other) = configuration.groups().next()?;
                 Some(Op::Join { groups: vec![(free?, other.nodes.clone())] })
             }
         }
     }
 
     /// Handles the controller's reply to a task.
-    fn on_reply(&mut self, at: usize, told: &Told, now: Instant) {
-        let Told::Decided { reply, .. } = told else { return };
-        if at >= self.tasks.len() {
+    fn on_reply(&mut self, index: usize, decision: &Told, now: Instant) {
+        let Told::Decided { reply, .. } = decision else { return };
+        if index >= self.tasks.len() {
             return;
         }
-        match (reply, &mut self.tasks[at].1) {
+        match (reply, &mut self.tasks[index].1) {
             (Reply::Planned { .. }, OperatorTask::Wander { hops, .. }) if *hops > 1 => *hops -= 1,
             (Reply::Planned { .. }, OperatorTask::Exchange { pairs }) if *pairs > 1 => *pairs -= 1,
             (Reply::Done { .. }, OperatorTask::Leave | OperatorTask::Join) => {
-                self.tasks[at].1 = OperatorTask::Rebalance;
+                self.tasks[index].1 = OperatorTask::Rebalance;
             }
             (Reply::Planned { .. } | Reply::Done { .. }, _) => {
-                self.tasks.remove(at);
+                self.tasks.remove(index);
             }
             // The request lost a race, so retry it.
             (Reply::Refused { .. } | Reply::Unknown | Reply::Busy, _) => {
-                self.tasks[at].0 = now + SOON;
+                self.tasks[index].0 = now + SOON;
             }
         }
         if let Reply::Planned { .. } = reply {
@@ -262,23 +263,23 @@ fn wander(random: &mut Random) -> OperatorTask {
     OperatorTask::Wander { slots, hops: random.between(1, 6) as u32, before: None }
 }
 
-fn common(one: &SlotSet, other: &SlotSet) -> bool {
-    one.first_common(other).is_some()
+fn common(a: &SlotSet, other: &SlotSet) -> bool {
+    a.first_common(other).is_some()
 }
 
 /// Returns whether a migration still excludes others from its slots.
-fn locks(found: &Move) -> bool {
-    match found.phase {
+fn locks(migration: &Move) -> bool {
+    match migration.phase {
         Phase::Planned => true,
-        Phase::Committed => !found.target_closed,
-        Phase::Cancelled { .. } => !found.source_closed,
+        Phase::Committed => !migration.target_closed,
+        Phase::Cancelled { .. } => !migration.source_closed,
     }
 }
 
-/// Returns the groups that are not leaving, except `but`.
-fn staying(known: &Configuration, but: Option<GroupId>) -> Vec<GroupId> {
-    let staying = known.groups().filter(|(_, group)| !group.is_leaving);
-    staying.map(|(id, _)| id).filter(|id| Some(*id) != but).collect()
+/// Returns the groups that are not leaving, except `except`.
+fn staying(configuration: &Configuration, except: Option<GroupId>) -> Vec<GroupId> {
+    let staying = configuration.groups().filter(|(_, group)| !group.is_leaving);
+    staying.map(|(id, _)| id).filter(|id| Some(*id) != except).collect()
 }
 
 impl Swarm {
@@ -296,7 +297,7 @@ impl Swarm {
                     [OperatorTask::Join, OperatorTask::Join].map(|join| (self.start + wait, join));
                 self.slot_admin
                     .iter_mut()
-                    .for_each(|slot_admin| slot_admin.tasks.extend(joins.clone()));
+                    .for_each(|operator| operator.tasks.extend(joins.clone()));
             }
             self.cluster.watch_for_steps(true);
             self.set(self.start, Alarm::Mover);
@@ -306,15 +307,15 @@ impl Swarm {
     /// Drops the pending tasks and stops injecting migration faults, so that the migrations can
     /// finish.
     pub(super) fn end_moves(&mut self) {
-        if let Some(slot_admin) = &mut self.slot_admin {
+        if let Some(operator) = &mut self.slot_admin {
             if self.plan.config.may_share {
                 self.bootstrap.share_at(self.cluster.now());
             }
-            slot_admin.strikes = 0;
+            operator.strikes = 0;
             self.migration_nemesis = None;
             // A final rebalance drains the groups that are leaving.
-            slot_admin.tasks.clear();
-            slot_admin.tasks.push((self.cluster.now(), OperatorTask::Rebalance));
+            operator.tasks.clear();
+            operator.tasks.push((self.cluster.now(), OperatorTask::Rebalance));
         }
     }
 
@@ -327,27 +328,27 @@ impl Swarm {
     pub(super) fn move_slots(&mut self) {
         let now = self.cluster.now();
         self.tend_groups();
-        let Some(slot_admin) = &mut self.slot_admin else { return };
-        let wait = slot_admin.random.time(TICK.0, TICK.1);
-        let is_idle = slot_admin.sent.is_none();
+        let Some(operator) = &mut self.slot_admin else { return };
+        let wait = operator.random.time(TICK.0, TICK.1);
+        let is_idle = operator.sent.is_none();
         let (again, give_up) = (now, now + GIVE_UP);
         let sent = |ask| Some(PendingRequest { ask, ticket: None, again, give_up });
         if self.plan.config.may_share && self.cluster.configuration().is_none() {
             // While faults are active, a node with a tampered disk may fail to start.
-            let is_over = self.migration_nemesis.is_none();
+            let faults_are_over = self.migration_nemesis.is_none();
             let (cluster, suspects) = (&self.cluster, &self.damage_map.suspects);
-            let is_sound = |node: NodeId| {
+            let is_healthy = |node: NodeId| {
                 !cluster.is_excused(node)
-                    || is_over && !suspects.contains(&node) && !self.swapped.contains(&node)
+                    || faults_are_over && !suspects.contains(&node) && !self.swapped.contains(&node)
             };
-            if is_idle && let Some(node) = self.bootstrap.shares(now, cluster, is_sound) {
+            if is_idle && let Some(node) = self.bootstrap.shares(now, cluster, is_healthy) {
                 let group = GroupRef { id: FIRST_GROUP, joined: 0 };
                 let call = Call::Share { group, controller: node };
                 let log_time = self.cluster.log_time_of(node).unwrap_or(LogTime(0));
-                slot_admin.sent = sent(RequestKind::Share(slot_admin.call(&call, log_time)));
+                operator.sent = sent(RequestKind::Share(operator.call(&call, log_time)));
             }
-        } else if is_idle && !slot_admin.is_done() {
-            slot_admin.sent = sent(RequestKind::Overview);
+        } else if is_idle && !operator.is_done() {
+            operator.sent = sent(RequestKind::Overview);
         }
         self.send_on();
         self.set(now + wait, Alarm::Mover);
@@ -357,28 +358,29 @@ impl Swarm {
     fn send_on(&mut self) {
         let now = self.cluster.now();
         let nodes = self.cluster.node_ids();
-        let Some(slot_admin) = &mut self.slot_admin else { return };
-        let Some(sent) = slot_admin.sent.as_mut().filter(|sent| sent.again <= now) else { return };
+        let Some(operator) = &mut self.slot_admin else { return };
+        let Some(sent) = operator.sent.as_mut().filter(|sent| sent.again <= now) else { return };
         if let Some(ticket) = sent.ticket.take() {
             self.cluster.give_up(ticket);
         }
         if sent.give_up <= now {
-            if let RequestKind::Told(_, at) = sent.ask
-                && at < slot_admin.tasks.len()
+            if let RequestKind::Told(_, index) = sent.ask
+                && index < operator.tasks.len()
             {
-                slot_admin.tasks.remove(at);
+                operator.tasks.remove(index);
             }
-            slot_admin.sent = None;
+            operator.sent = None;
             return;
         }
-        let Some(&node) = slot_admin.random.pick(&nodes) else { return };
+        let Some(&node) = operator.random.pick(&nodes) else { return };
         let ask = match &sent.ask {
             RequestKind::Overview => Ask::Read(ownership::ask(&Query::Overview)),
             RequestKind::Told(write, _) | RequestKind::Share(write) => Ask::Write(write.clone()),
         };
-        let of = if matches!(sent.ask, RequestKind::Share(_)) { FIRST_GROUP } else { CONTROLLER };
+        let group_id =
+            if matches!(sent.ask, RequestKind::Share(_)) { FIRST_GROUP } else { CONTROLLER };
         sent.again = now + ATTEMPT;
-        sent.ticket = self.cluster.ask_of(Target::Group(of), node, ask);
+        sent.ticket = self.cluster.ask_of(Target::Group(group_id), node, ask);
         if sent.ticket.is_none() {
             sent.again = now + SOON;
         }
@@ -387,24 +389,24 @@ impl Swarm {
     /// Handles a response for the slot operator. Returns the response if it is for another client.
     pub(super) fn on_slot_operator_reply(
         &mut self,
-        answered: Answered,
-    ) -> Result<Option<Answered>, Violation> {
+        response: CompletedRequest,
+    ) -> Result<Option<CompletedRequest>, Violation> {
         let now = self.cluster.now();
         let log_time = self.controller_time();
         let free = self.free_group();
-        let Some(slot_admin) = &mut self.slot_admin else { return Ok(Some(answered)) };
-        let is_it = |sent: &PendingRequest| sent.ticket == Some(answered.ticket);
-        let Some(mut sent) = slot_admin.sent.take_if(|sent| is_it(sent)) else {
-            return Ok(Some(answered));
+        let Some(operator) = &mut self.slot_admin else { return Ok(Some(response)) };
+        let matches = |sent: &PendingRequest| sent.ticket == Some(response.ticket);
+        let Some(mut sent) = operator.sent.take_if(|sent| matches(sent)) else {
+            return Ok(Some(response));
         };
         sent.ticket = None;
-        let Some(Answer::Reply(reply)) = &answered.answer else {
+        let Some(Answer::Reply(reply)) = &response.answer else {
             sent.again = now + SOON;
-            slot_admin.sent = Some(sent);
+            operator.sent = Some(sent);
             return Ok(None);
         };
-        let unreadable = |why: ownership::OwnershipError| {
-            Violation::new("The controller answers", format!("an operator is told: {why}"))
+        let unreadable = |error: ownership::OwnershipError| {
+            Violation::new("The controller answers", format!("the operator receives: {error}"))
         };
         match sent.ask {
             RequestKind::Share(_) => {
@@ -414,40 +416,40 @@ impl Swarm {
                     self.bootstrap.is_shared(node);
                 }
             }
-            RequestKind::Told(_, at) => {
-                let told = ownership::told(reply).map_err(unreadable)?;
-                slot_admin.on_reply(at, &told, now);
+            RequestKind::Told(_, index) => {
+                let decision = ownership::told(reply).map_err(unreadable)?;
+                operator.on_reply(index, &decision, now);
             }
             RequestKind::Overview => {
-                let said = ownership::answered(reply).map_err(unreadable)?;
-                let Said::Overview { configuration, moves, .. } = said else {
-                    let seen = format!("the overview is {said:?}");
-                    return Err(Violation::new("The controller answers", seen));
+                let answer = ownership::answered(reply).map_err(unreadable)?;
+                let Said::Overview { configuration, moves, .. } = answer else {
+                    let message = format!("the overview is {answer:?}");
+                    return Err(Violation::new("The controller answers", message));
                 };
-                slot_admin.left = None;
-                let due = (0..slot_admin.tasks.len()).filter(|&at| slot_admin.tasks[at].0 <= now);
-                for at in due.collect::<Vec<_>>() {
-                    let Some(op) = slot_admin.decide(at, &configuration, &moves, free) else {
-                        if let OperatorTask::Rebalance = slot_admin.tasks[at].1 {
+                operator.left = None;
+                let due = (0..operator.tasks.len()).filter(|&index| operator.tasks[index].0 <= now);
+                for index in due.collect::<Vec<_>>() {
+                    let Some(op) = operator.decide(index, &configuration, &moves, free) else {
+                        if let OperatorTask::Rebalance = operator.tasks[index].1 {
                             // The slots are balanced, or will be.
-                            slot_admin.tasks.remove(at);
+                            operator.tasks.remove(index);
                             break;
                         }
                         continue;
                     };
                     if let Op::Plan { parts, .. } = &op
-                        && let OperatorTask::Wander { before, .. } = &mut slot_admin.tasks[at].1
+                        && let OperatorTask::Wander { before, .. } = &mut operator.tasks[index].1
                     {
                         *before = parts[0].0.first().and_then(|slot| configuration.owner(slot));
                     }
-                    let write = slot_admin.write(op, log_time);
+                    let write = operator.write(op, log_time);
                     let (again, give_up) = (now, now + GIVE_UP);
-                    let ask = RequestKind::Told(write, at);
-                    slot_admin.sent = Some(PendingRequest { ask, ticket: None, again, give_up });
+                    let ask = RequestKind::Told(write, index);
+                    operator.sent = Some(PendingRequest { ask, ticket: None, again, give_up });
                     break;
                 }
-                if slot_admin.tasks.is_empty() {
-                    slot_admin.left = Some(moves);
+                if operator.tasks.is_empty() {
+                    operator.left = Some(moves);
                 }
                 self.send_on();
             }
@@ -458,33 +460,33 @@ impl Swarm {
     /// Returns the controller's log time, as a client observes it.
     pub(super) fn controller_time(&self) -> LogTime {
         let mut nodes = self.cluster.running().into_iter();
-        let known = |node: NodeId| self.cluster.log_time_in(CONTROLLER, node);
-        let leader = self.cluster.leader_of(CONTROLLER).and_then(known);
-        leader.or_else(|| nodes.find_map(known)).unwrap_or(LogTime(0))
+        let configuration = |node: NodeId| self.cluster.log_time_in(CONTROLLER, node);
+        let leader = self.cluster.leader_of(CONTROLLER).and_then(configuration);
+        leader.or_else(|| nodes.find_map(configuration)).unwrap_or(LogTime(0))
     }
 
     /// Counts a migration step, and possibly injects a fault at it.
-    pub(super) fn slots_stepped(&mut self, stepped: Stepped) {
-        self.trigger_migration_fault(stepped);
+    pub(super) fn slots_stepped(&mut self, applied: AppliedStep) {
+        self.trigger_migration_fault(applied);
         let (now, end) = (self.cluster.now(), self.start + self.plan.faults_until);
         let groups = self.cluster.groups();
         let leader = |group| self.cluster.leader_of(group);
-        let Some(slot_admin) = &mut self.slot_admin else { return };
-        let number = stepped.step as usize;
-        slot_admin.steps[number] += 1;
-        let random = &mut slot_admin.random;
-        if slot_admin.strikes == 0
+        let Some(operator) = &mut self.slot_admin else { return };
+        let number = applied.step as usize;
+        operator.steps[number] += 1;
+        let random = &mut operator.random;
+        if operator.strikes == 0
             || now + Duration::from_millis(500) > end
             || !random.chance(STRIKES)
         {
             return;
         }
-        slot_admin.strikes -= 1;
-        slot_admin.struck[number] += 1;
+        operator.strikes -= 1;
+        operator.struck[number] += 1;
         // Target the leader of the step's group, a random group's leader, or the first node to
         // apply it.
-        let whom = match random.below(4) {
-            0 | 1 => leader(stepped.group),
+        let target = match random.below(4) {
+            0 | 1 => leader(applied.group),
             2 => random.pick(&groups).copied().and_then(leader),
             _ => None,
         };
@@ -493,7 +495,7 @@ impl Swarm {
             kind,
             at: now.since(self.start),
             length: random.time(Duration::from_millis(100), Duration::from_millis(3000)),
-            hits: FaultTarget::Node(whom.unwrap_or(stepped.node)),
+            hits: FaultTarget::Node(target.unwrap_or(applied.node)),
             seed: random.number(),
         };
         let wait = match random.below(3) {

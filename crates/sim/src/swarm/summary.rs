@@ -107,9 +107,9 @@ impl Summary {
         self.moves += report.moves;
         self.installs_in_move += report.installs_in_move;
         self.joins += report.joins;
-        for at in 0..MoveStep::ALL.len() {
-            self.steps[at] += report.steps[at];
-            self.struck[at] += report.struck[at];
+        for index in 0..MoveStep::ALL.len() {
+            self.steps[index] += report.steps[index];
+            self.struck[index] += report.struck[index];
         }
         self.trace_hash = crate::random::mix(self.trace_hash, report.trace_hash);
     }
@@ -119,49 +119,49 @@ impl Summary {
         self.faults.iter().sum()
     }
 
-    fn of(&self, which: impl Fn(FaultKind) -> bool) -> u64 {
-        let kinds = FaultKind::ALL.into_iter().filter(|&kind| which(kind));
+    fn of(&self, filter: impl Fn(FaultKind) -> bool) -> u64 {
+        let kinds = FaultKind::ALL.into_iter().filter(|&kind| filter(kind));
         kinds.map(|kind| self.faults[kind.number()]).sum()
     }
 
     /// Returns the problems that fail a batch even if every seed passed: inconclusive checks and
     /// coverage gaps. Coverage is checked only if `config` enables all faults.
     pub fn shortcomings(&self, config: &SwarmConfig) -> Vec<String> {
-        let mut found = Vec::new();
+        let mut problems = Vec::new();
         if self.no_verdict > 0 {
-            found.push(format!("{} linearizability checks gave no verdict", self.no_verdict));
+            problems.push(format!("{} linearizability checks gave no verdict", self.no_verdict));
         }
         let has_faults = !config.is_calm && config.only_faults.is_none();
         if self.seeds >= ENOUGH_SEEDS && has_faults && config.is_sharded {
             for (step, _) in
-                MoveStep::ALL.iter().zip(self.struck).filter(|(_, struck)| *struck == 0)
+                MoveStep::ALL.iter().zip(self.struck).filter(|(_, faulted)| *faulted == 0)
             {
-                found.push(format!("nothing went wrong at a step {step:?}"));
+                problems.push(format!("no fault was injected at step {step:?}"));
             }
             if self.installs_in_move == 0 {
-                found.push("no snapshot was installed in the middle of a move".to_owned());
+                problems.push("no snapshot was installed during a migration".to_owned());
             }
             if self.joins == 0 {
-                found.push("no group joined".to_owned());
+                problems.push("no group joined".to_owned());
             }
         }
         if self.seeds >= ENOUGH_SEEDS && has_faults {
             for kind in FaultKind::ALL {
                 if self.faults[kind.number()] == 0 {
-                    found.push(format!("no fault of the kind \"{}\" happened", kind.name()));
+                    problems.push(format!("no fault of the kind \"{}\" happened", kind.name()));
                 }
             }
             if self.with_election * 100 < self.seeds * ELECTIONS_PERCENT {
-                found.push(format!(
+                problems.push(format!(
                     "only {} of {} seeds had an election after the first one",
                     self.with_election, self.seeds
                 ));
             }
             if self.all_faults() < self.seeds * FAULTS_MEAN {
-                found.push(format!("only {} faults in {} seeds", self.all_faults(), self.seeds));
+                problems.push(format!("only {} faults in {} seeds", self.all_faults(), self.seeds));
             }
         }
-        found
+        problems
     }
 }
 
@@ -194,11 +194,11 @@ impl fmt::Display for Summary {
             writeln!(f, "moves: {}", self.moves)?;
             writeln!(f, "snapshots installed in the middle of moves: {}", self.installs_in_move)?;
             writeln!(f, "groups that joined: {}", self.joins)?;
-            for (at, step) in MoveStep::ALL.iter().enumerate() {
-                let (seen, struck) = (self.steps[at], self.struck[at]);
+            for (index, step) in MoveStep::ALL.iter().enumerate() {
+                let (count, faulted) = (self.steps[index], self.struck[index]);
                 writeln!(
                     f,
-                    "  {:<34} {seen:>8}, {struck} of them met by a fault",
+                    "  {:<34} {count:>8}, {faulted} of them met by a fault",
                     format!("{step:?}")
                 )?;
             }

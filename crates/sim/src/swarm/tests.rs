@@ -15,7 +15,7 @@ fn runs(seeds: std::ops::RangeInclusive<u64>) -> Summary {
 }
 
 #[test]
-fn a_few_seeds_hold() {
+fn first_seeds_pass() {
     let summary = runs(1..=60);
     assert!(summary.all_faults() >= 60 * 4, "only {} faults", summary.all_faults());
     // A quiesced group may not notice a lost leader until it gets a request.
@@ -24,25 +24,25 @@ fn a_few_seeds_hold() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run() {
+fn same_seed_gives_same_run() {
     for seed in [3, 8] {
         let config = SwarmConfig { keep_trace: true, ..SwarmConfig::default() };
-        let (one, two) = (run(seed, &config), run(seed, &config));
-        assert_eq!(one.trace, two.trace);
-        assert_eq!(one.trace_hash, two.trace_hash);
-        assert_eq!(one.history, two.history);
-        assert_ne!(one.trace_hash, run(seed + 1, &config).trace_hash);
+        let (first, second) = (run(seed, &config), run(seed, &config));
+        assert_eq!(first.trace, second.trace);
+        assert_eq!(first.trace_hash, second.trace_hash);
+        assert_eq!(first.history, second.history);
+        assert_ne!(first.trace_hash, run(seed + 1, &config).trace_hash);
     }
 }
 
 #[test]
-fn a_trace_that_is_kept_changes_nothing() {
+fn tracing_does_not_change_run() {
     let config = SwarmConfig { keep_trace: true, ..SwarmConfig::default() };
     assert_eq!(run(5, &config).trace_hash, run(5, &SwarmConfig::default()).trace_hash);
 }
 
 #[test]
-fn leaving_a_fault_out_leaves_the_others_where_they_are() {
+fn faults_can_be_selected() {
     let config = SwarmConfig { only_faults: Some(vec![0]), ..SwarmConfig::default() };
     let report = run(4, &config);
     assert_eq!(report.violation, None);
@@ -50,7 +50,7 @@ fn leaving_a_fault_out_leaves_the_others_where_they_are() {
 }
 
 #[test]
-fn a_few_seeds_of_a_sharded_store_hold_while_its_slots_move() {
+fn sharded_seeds_pass() {
     let mut moves = 0;
     for seed in 1..=8 {
         let config = SwarmConfig { is_sharded: true, ..SwarmConfig::default() };
@@ -64,7 +64,7 @@ fn a_few_seeds_of_a_sharded_store_hold_while_its_slots_move() {
 }
 
 #[test]
-fn transactions_over_groups_are_whole_whatever_goes_wrong() {
+fn cross_group_transactions_are_atomic() {
     let config = SwarmConfig { has_ledgers: true, is_sharded: true, ..SwarmConfig::default() };
     for seed in 1..=12 {
         let report = run(seed, &config);
@@ -74,7 +74,7 @@ fn transactions_over_groups_are_whole_whatever_goes_wrong() {
 }
 
 #[test]
-fn workers_get_every_job_once_whatever_goes_wrong() {
+fn jobs_are_delivered_once() {
     let config = SwarmConfig { has_types: true, ..SwarmConfig::default() };
     for seed in 1..=8 {
         let report = run(seed, &config);

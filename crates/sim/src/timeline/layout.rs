@@ -68,7 +68,7 @@ impl Layout {
         }
         events.sort_unstable();
         let mut x = LEFT;
-        let mut begun: BTreeMap<usize, Begun> = BTreeMap::new();
+        let mut started: BTreeMap<usize, Begun> = BTreeMap::new();
         let mut ended: BTreeMap<usize, u32> = BTreeMap::new();
         // The x position from which each of a client's rows is free, or `None` while it is
         // occupied.
@@ -79,9 +79,9 @@ impl Layout {
             let client = history.operations[index].client;
             let rows = rows.entry(client).or_default();
             if is_return {
-                let begun = &begun[&index];
-                x = x.max(begun.end);
-                rows[begun.row as usize] = Some(x + 6);
+                let started = &started[&index];
+                x = x.max(started.end);
+                rows[started.row as usize] = Some(x + 6);
                 ended.insert(index, x);
             } else {
                 let row = rows.iter().position(Option::is_some).unwrap_or_else(|| {
@@ -91,18 +91,18 @@ impl Layout {
                 x = x.max(rows[row].take().unwrap_or(0));
                 let label = label(index);
                 let end = x + 14 + label.chars().count() as u32 * CHARACTER;
-                begun.insert(index, Begun { client, row: row as u32, x, end, label });
+                started.insert(index, Begun { client, row: row as u32, x, end, label });
             }
             if ticks.last().is_none_or(|last| x >= last.0 + 80) {
                 ticks.push((x, at));
             }
         }
         let until = x;
-        let open = |(index, begun): (&usize, &Begun)| match ended.contains_key(index) {
+        let open = |(index, started): (&usize, &Begun)| match ended.contains_key(index) {
             true => 0,
-            false => begun.end,
+            false => started.end,
         };
-        let width = begun.iter().map(open).max().unwrap_or(0).max(until) + 24;
+        let width = started.iter().map(open).max().unwrap_or(0).max(until) + 24;
 
         let mut lanes = Vec::new();
         let mut y = 0;
@@ -112,15 +112,15 @@ impl Layout {
             y += height;
         }
         let tops: BTreeMap<u64, u32> = lanes.iter().map(|lane| (lane.client, lane.y)).collect();
-        let bars = begun.into_iter().map(|(index, begun)| {
+        let bars = started.into_iter().map(|(index, started)| {
             let end = ended.get(&index).copied();
             Bar {
                 index,
-                x: begun.x,
-                y: tops[&begun.client] + 6 + begun.row * ROW,
-                width: end.unwrap_or(width - 6) - begun.x,
+                x: started.x,
+                y: tops[&started.client] + 6 + started.row * ROW,
+                width: end.unwrap_or(width - 6) - started.x,
                 open: end.is_none(),
-                label: begun.label,
+                label: started.label,
             }
         });
         Self { bars: bars.collect(), lanes, ticks, until, width, height: y + 24 }

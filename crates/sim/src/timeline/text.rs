@@ -97,13 +97,13 @@ fn told_reply(reply: &Reply) -> String {
 }
 
 /// Formats a bar's label.
-pub(super) fn label(operation: &Operation, place: Option<usize>) -> String {
+pub(super) fn label(operation: &Operation, position: Option<usize>) -> String {
     let short = |text: String| match text.char_indices().nth(34) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text,
     };
-    let place = place.map_or(String::new(), |place| format!("#{place} "));
-    format!("{place}{} → {}", short(words(operation)), short(answer(operation)))
+    let position = position.map_or(String::new(), |position| format!("#{position} "));
+    format!("{position}{} → {}", short(words(operation)), short(answer(operation)))
 }
 
 /// Formats a bar's tooltip.

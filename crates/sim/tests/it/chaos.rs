@@ -23,16 +23,16 @@ fn chaos(cluster: &mut RaftCluster, steps: u64) -> Checked {
     let nodes = cluster.node_ids();
     for step in 0..steps {
         let node = |cluster: &mut RaftCluster| {
-            let at = cluster.random().below(nodes.len() as u64) as usize;
-            nodes[at]
+            let index = cluster.random().below(nodes.len() as u64) as usize;
+            nodes[index]
         };
-        let (one, two) = (node(cluster), node(cluster));
+        let (a, b) = (node(cluster), node(cluster));
         match cluster.random().below(100) {
-            0..2 => cluster.crash(one),
-            2..6 if !cluster.is_running(one) => cluster.restart(one),
-            6 => cluster.restart(one),
-            7..9 if one != two => cluster.network().cut_one_way(one, two),
-            9 if one != two => cluster.network().cut(one, two),
+            0..2 => cluster.crash(a),
+            2..6 if !cluster.is_running(a) => cluster.restart(a),
+            6 => cluster.restart(a),
+            7..9 if a != b => cluster.network().cut_one_way(a, b),
+            9 if a != b => cluster.network().cut(a, b),
             10 => {
                 let split = cluster.random().between(1, nodes.len() as u64 - 1) as usize;
                 let sides = [nodes[..split].to_vec(), nodes[split..].to_vec()];
@@ -40,10 +40,10 @@ fn chaos(cluster: &mut RaftCluster, steps: u64) -> Checked {
             }
             11..14 => cluster.network().heal(),
             14..40 => {
-                cluster.read(one);
+                cluster.read(a);
             }
             _ => {
-                cluster.start(one, &step.to_string());
+                cluster.start(a, &step.to_string());
             }
         }
         let pause = cluster.random().time(Duration::ZERO, Duration::from_millis(40));
@@ -71,8 +71,8 @@ fn heal(cluster: &mut RaftCluster) -> Checked {
 }
 
 #[test]
-fn every_property_holds_in_chaos_and_the_cluster_heals() {
-    each_seed("every_property_holds_in_chaos_and_the_cluster_heals", 12, |seed| {
+fn invariants_hold_under_random_faults() {
+    each_seed("invariants_hold_under_random_faults", 12, |seed| {
         let mut cluster = RaftCluster::new(config(seed), seed);
         let checked = chaos(&mut cluster, 1500).and_then(|()| heal(&mut cluster));
         checked.unwrap_or_else(|violation| panic!("{violation}"));
@@ -80,7 +80,7 @@ fn every_property_holds_in_chaos_and_the_cluster_heals() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_of_cores() {
+fn raft_cluster_is_deterministic() {
     let trace = |seed| {
         let mut cluster = RaftCluster::new(config(seed), seed);
         cluster.keep_trace();
@@ -89,7 +89,7 @@ fn the_same_seed_gives_the_same_trace_of_cores() {
     };
     for seed in 1..=3 {
         let (first, second) = (trace(seed), trace(seed));
-        assert!(first.len() > 10_000, "hardly anything happened");
+        assert!(first.len() > 10_000, "the trace is too short");
         assert!(first == second, "seed {seed} gave two traces");
     }
     assert_ne!(trace(1), trace(4));
@@ -97,7 +97,7 @@ fn the_same_seed_gives_the_same_trace_of_cores() {
 
 /// With syncs disabled, a property must be violated, or a replica must reject its recovered state.
 #[test]
-fn cores_without_the_sync_are_caught() {
+fn disabled_sync_is_detected() {
     let caught = (1..=10).filter(|&seed| {
         let run = || -> Checked {
             let mut cluster = RaftCluster::new(config(3 * seed), seed);

@@ -16,9 +16,9 @@ fn comparing(seed: u64) -> (StoreCluster, NodeId) {
     let group = GroupConfig { check_interval: SECOND / 10, ..GroupConfig::default() };
     let mut cluster = StoreCluster::new(StoreConfig { group, ..StoreConfig::default() }, seed);
     let end = cluster.now() + 5 * SECOND;
-    let led = cluster.run_until(end, |cluster| cluster.leader().is_some());
-    assert_eq!(led, Ok(true), "nobody leads after 5 s");
-    let leader = cluster.leader().expect("just seen");
+    let elected = cluster.run_until(end, |cluster| cluster.leader().is_some());
+    assert_eq!(elected, Ok(true), "no leader after 5 s");
+    let leader = cluster.leader().expect("a leader was just elected");
     let client = cluster.client(leader);
     assert!(cluster.call(client, &Call::new(&["SET", "quiet", "never written again"])));
     cluster.run(SECOND).expect("no violation");
@@ -26,24 +26,25 @@ fn comparing(seed: u64) -> (StoreCluster, NodeId) {
 }
 
 #[test]
-fn a_replica_that_differs_is_found_within_a_pass() {
-    each_seed("a_replica_that_differs_is_found_within_a_pass", 3, |seed| {
+fn diverged_replica_is_detected() {
+    each_seed("diverged_replica_is_detected", 3, |seed| {
         let (mut cluster, leader) = comparing(seed);
         let mut load = Load::new(&mut cluster, 4);
         load.run(&mut cluster, 2 * SECOND).expect("no difference yet");
         let followers: Vec<_> =
             cluster.node_ids().into_iter().filter(|node| *node != leader).collect();
-        let differs = followers[seed as usize % followers.len()];
-        cluster.rot(differs, GROUP, b"quiet").expect("the key is there");
-        let found = load.run(&mut cluster, 5 * SECOND).expect_err("the difference is not found");
-        let said = found.to_string();
-        assert!(said.contains("is not that of the group's leader"), "{said}");
+        let corrupted = followers[seed as usize % followers.len()];
+        cluster.rot(corrupted, GROUP, b"quiet").expect("the key is there");
+        let violation =
+            load.run(&mut cluster, 5 * SECOND).expect_err("the divergence was not detected");
+        let message = violation.to_string();
+        assert!(message.contains("is not that of the group's leader"), "{message}");
     });
 }
 
 #[test]
-fn replicas_that_do_not_differ_are_compared_in_peace() {
-    each_seed("replicas_that_do_not_differ_are_compared_in_peace", 2, |seed| {
+fn identical_replicas_pass() {
+    each_seed("identical_replicas_pass", 2, |seed| {
         let (mut cluster, _) = comparing(seed);
         let mut load = Load::new(&mut cluster, 8);
         load.run(&mut cluster, 3 * SECOND).expect("no difference");

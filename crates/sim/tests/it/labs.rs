@@ -15,10 +15,10 @@ fn suite(suite: &str, seeds: u64) {
 }
 
 #[test]
-fn every_row_of_the_suites_has_a_scenario_of_its_own_name() {
-    for (at, lab) in LABS.iter().enumerate() {
+fn suites_are_complete_and_names_unique() {
+    for (index, lab) in LABS.iter().enumerate() {
         assert!(lab.name.starts_with("lab-"), "{}", lab.name);
-        assert!(LABS[..at].iter().all(|other| other.name != lab.name), "{} twice", lab.name);
+        assert!(LABS[..index].iter().all(|other| other.name != lab.name), "{} twice", lab.name);
         assert_eq!(find(lab.name).map(|found| found.about), Some(lab.about));
     }
     let rows = [

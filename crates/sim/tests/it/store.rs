@@ -9,9 +9,9 @@ use kontiki_replica::{ChangeKind, GroupConfig};
 use kontiki_resp::Reply;
 use kontiki_sim::invariants::Checked;
 use kontiki_sim::network::Quality;
-use kontiki_sim::scenarios::{Load, Registers, Trouble};
+use kontiki_sim::scenarios::{Load, RandomFaults, Registers};
 use kontiki_sim::seeds::each_seed;
-use kontiki_sim::store_cluster::{Call, Ended, GROUP, StoreCluster, StoreConfig};
+use kontiki_sim::store_cluster::{Call, CompletedCall, GROUP, StoreCluster, StoreConfig};
 use kontiki_storage::disk::Crash;
 use kontiki_types::NodeId;
 
@@ -33,41 +33,41 @@ fn cutting(spares: u64, seed: u64) -> StoreCluster {
 
 fn leader(cluster: &mut StoreCluster) -> NodeId {
     let end = cluster.now() + 5 * SECOND;
-    let found = cluster.run_until(end, |cluster| cluster.leader().is_some());
-    assert_eq!(found, Ok(true), "nobody leads after 5 s");
-    cluster.leader().expect("just seen")
+    let elected = cluster.run_until(end, |cluster| cluster.leader().is_some());
+    assert_eq!(elected, Ok(true), "no leader after 5 s");
+    cluster.leader().expect("a leader was just elected")
 }
 
 /// Sends one call to `node` and waits for it to complete.
-fn ask(cluster: &mut StoreCluster, node: NodeId, words: &[&str]) -> Ended {
+fn ask(cluster: &mut StoreCluster, node: NodeId, words: &[&str]) -> CompletedCall {
     let client = cluster.client(node);
     assert!(cluster.call(client, &Call::new(words)), "{node} is down");
     let end = cluster.now() + 30 * SECOND;
     let free = cluster.run_until(end, |cluster| cluster.is_free(client));
     assert_eq!(free, Ok(true), "{words:?} is not answered");
-    let ended = cluster.take_ended().into_iter().find(|ended| ended.client == client);
-    ended.expect("it is free")
+    let completed = cluster.take_ended().into_iter().find(|completed| completed.client == client);
+    completed.expect("the call has completed")
 }
 
 fn value(cluster: &mut StoreCluster, node: NodeId, key: &str) -> Option<String> {
     match ask(cluster, node, &["GET", key]).reply() {
         Some(Reply::Bulk(value)) => Some(String::from_utf8_lossy(value).into_owned()),
         Some(Reply::Null) => None,
-        other => panic!("GET {key} is answered by {other:?}"),
+        other => panic!("GET {key} returns {other:?}"),
     }
 }
 
 /// Checks that the nodes reach the same applied index and state.
 fn check_states(cluster: &mut StoreCluster, nodes: &[NodeId]) {
     let end = cluster.now() + 10 * SECOND;
-    let level = cluster.run_until(end, |cluster| {
+    let converged = cluster.run_until(end, |cluster| {
         let applied: Vec<_> = nodes
             .iter()
             .map(|&node| cluster.status(node).map(|status| status.raft.applied))
             .collect();
         applied.windows(2).all(|pair| pair[0] == pair[1])
     });
-    assert_eq!(level, Ok(true), "the nodes do not get level");
+    assert_eq!(converged, Ok(true), "the nodes do not converge");
     let states: Vec<_> = nodes.iter().map(|&node| cluster.state_hash(node)).collect();
     assert!(states.windows(2).all(|pair| pair[0] == pair[1]), "states differ: {states:?}");
 }
@@ -75,24 +75,24 @@ fn check_states(cluster: &mut StoreCluster, nodes: &[NodeId]) {
 /// Commit notifications to followers may be deferred, but not while one of their clients is
 /// waiting.
 #[test]
-fn a_follower_answers_writes_and_scripts_as_soon_as_they_are_committed() {
+fn follower_replies_on_commit() {
     let mut config = StoreConfig::default();
     config.raft.commits_can_wait = true;
-    let beat = config.raft.heartbeat;
+    let heartbeat = config.raft.heartbeat;
     let mut cluster = StoreCluster::new(config, 1);
     let leader = leader(&mut cluster);
     let follower = cluster.node_ids().into_iter().find(|node| *node != leader).unwrap();
     let script = ["EVAL", "return redis.call('INCR', KEYS[1])", "1", "k"];
     for words in [&["INCR", "k"][..], &script] {
-        let ended = ask(&mut cluster, follower, words);
-        let took = ended.at.since(ended.asked);
-        assert!(took < beat / 2, "{words:?} is answered after {took:?}");
+        let completed = ask(&mut cluster, follower, words);
+        let elapsed = completed.at.since(completed.asked);
+        assert!(elapsed < heartbeat / 2, "{words:?} is answered after {elapsed:?}");
     }
 }
 
 #[test]
-fn ten_leaders_crash_under_load() {
-    run("ten_leaders_crash_under_load", 1, |seed| {
+fn repeated_leader_crashes_under_load() {
+    run("repeated_leader_crashes_under_load", 1, |seed| {
         let mut cluster = cluster(seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 6);
@@ -105,7 +105,7 @@ fn ten_leaders_crash_under_load() {
             load.longest_gap = Duration::ZERO;
             load.run(&mut cluster, 7 * SECOND / 10)?;
             gaps.push(load.longest_gap);
-            cluster.start(leader).expect("it was a plain crash");
+            cluster.start(leader).expect("the node restarts");
             load.run(&mut cluster, SECOND / 5)?;
         }
         load.finish(&mut cluster, 10 * SECOND)?;
@@ -124,14 +124,14 @@ fn ten_leaders_crash_under_load() {
 }
 
 #[test]
-fn a_leader_that_stands_still_for_five_seconds() {
-    run("a_leader_that_stands_still_for_five_seconds", 1, |seed| {
+fn paused_leader_is_replaced() {
+    run("paused_leader_is_replaced", 1, |seed| {
         let mut cluster = cluster(seed);
         let stopped = leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 0);
         let others: Vec<_> = cluster.node_ids().into_iter().filter(|&id| id != stopped).collect();
-        for at in 0..6 {
-            load.add_client(&mut cluster, others[at % 2]);
+        for index in 0..6 {
+            load.add_client(&mut cluster, others[index % 2]);
         }
         load.run(&mut cluster, SECOND / 5)?;
         cluster.pause(stopped, 5 * SECOND);
@@ -148,19 +148,19 @@ fn a_leader_that_stands_still_for_five_seconds() {
 }
 
 #[test]
-fn trouble_of_every_kind_loses_and_doubles_nothing() {
-    run("trouble_of_every_kind_loses_and_doubles_nothing", 3, |seed| {
+fn random_faults_keep_writes_exactly_once() {
+    run("random_faults_keep_writes_exactly_once", 3, |seed| {
         let mut cluster = cutting(0, seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 9);
-        let trouble = Trouble::all();
+        let faults = RandomFaults::all();
         for _ in 0..40 {
             load.next_chapter();
-            trouble.strike(&mut cluster)?;
+            faults.strike(&mut cluster)?;
             let time = cluster.random().time(Duration::ZERO, Duration::from_millis(400));
             load.run(&mut cluster, time)?;
         }
-        trouble.stop(&mut cluster)?;
+        faults.stop(&mut cluster)?;
         load.finish(&mut cluster, 20 * SECOND)?;
         load.verify(&mut cluster, NodeId(1), u64::MAX)?;
         check_states(&mut cluster, &[NodeId(1), NodeId(2), NodeId(3)]);
@@ -172,21 +172,21 @@ fn trouble_of_every_kind_loses_and_doubles_nothing() {
 fn registers(mut cluster: StoreCluster) -> Checked {
     leader(&mut cluster);
     let mut registers = Registers::new(&mut cluster, 6);
-    let trouble = Trouble::all();
+    let faults = RandomFaults::all();
     for _ in 0..25 {
-        trouble.strike(&mut cluster)?;
+        faults.strike(&mut cluster)?;
         let time = cluster.random().time(Duration::ZERO, Duration::from_millis(300));
         registers.run(&mut cluster, time)?;
     }
-    trouble.stop(&mut cluster)?;
+    faults.stop(&mut cluster)?;
     registers.run(&mut cluster, SECOND)?;
     assert!(registers.operations() > 100, "only {}", registers.operations());
     registers.judge(&mut cluster, 10 * SECOND)
 }
 
 #[test]
-fn registers_are_linearizable_in_trouble() {
-    run("registers_are_linearizable_in_trouble", 10, |seed| registers(cutting(0, seed)));
+fn registers_are_linearizable_under_faults() {
+    run("registers_are_linearizable_under_faults", 10, |seed| registers(cutting(0, seed)));
 }
 
 #[test]
@@ -199,31 +199,32 @@ fn registers_are_linearizable_under_leases() {
 }
 
 #[test]
-fn a_minority_answers_neither_reads_nor_writes() {
-    run("a_minority_answers_neither_reads_nor_writes", 4, |seed| {
+fn minority_serves_no_requests() {
+    run("minority_serves_no_requests", 4, |seed| {
         let mut cluster = cluster(seed);
         let first = leader(&mut cluster);
         assert_eq!(ask(&mut cluster, first, &["SET", "k", "old"]).error(), None);
         // Isolate the leader, and then a follower.
-        for alone in [first, NodeId(first.0 % 3 + 1)] {
-            let others: Vec<_> = cluster.node_ids().into_iter().filter(|&id| id != alone).collect();
-            let there = others[0];
-            cluster.network().partition(&[vec![alone], others]);
+        for isolated in [first, NodeId(first.0 % 3 + 1)] {
+            let others: Vec<_> =
+                cluster.node_ids().into_iter().filter(|&id| id != isolated).collect();
+            let connected = others[0];
+            cluster.network().partition(&[vec![isolated], others]);
             cluster.run(2 * SECOND)?;
-            assert_eq!(ask(&mut cluster, there, &["SET", "k", "new"]).error(), None);
+            assert_eq!(ask(&mut cluster, connected, &["SET", "k", "new"]).error(), None);
             for words in [&["GET", "k"][..], &["SET", "k", "mine"], &["EXISTS", "k"]] {
-                let ended = ask(&mut cluster, alone, words);
-                let took = ended.at.since(ended.asked);
-                let error = ended.error().unwrap_or_else(|| panic!("{words:?}: {ended:?}"));
+                let completed = ask(&mut cluster, isolated, words);
+                let elapsed = completed.at.since(completed.asked);
+                let error = completed.error().unwrap_or_else(|| panic!("{words:?}: {completed:?}"));
                 assert!(
                     error.starts_with("CLUSTERDOWN") || error.starts_with("UNKNOWN"),
                     "{error}"
                 );
-                assert!((5 * SECOND..6 * SECOND).contains(&took), "{words:?} took {took:?}");
+                assert!((5 * SECOND..6 * SECOND).contains(&elapsed), "{words:?} took {elapsed:?}");
             }
             cluster.network().heal();
             cluster.run(2 * SECOND)?;
-            let now = value(&mut cluster, alone, "k");
+            let now = value(&mut cluster, isolated, "k");
             assert_ne!(now.as_deref(), Some("old"), "a stale read after the partition healed");
         }
         // Crash two of the three nodes.
@@ -247,15 +248,15 @@ fn keys_expire_by_log_time_across_leaders() {
         // The next leader's wall clock may be arbitrarily wrong.
         for node in cluster.node_ids() {
             if node != first {
-                let ahead = if seed % 2 == 0 { 3_600_000 } else { -3_600_000 };
-                cluster.set_wall_clock(node, ahead);
+                let offset_ms = if seed % 2 == 0 { 3_600_000 } else { -3_600_000 };
+                cluster.set_wall_clock(node, offset_ms);
                 break;
             }
         }
         cluster.crash(first, Crash::LoseAll);
         let second = leader(&mut cluster);
         assert_eq!(value(&mut cluster, second, "short").as_deref(), Some("v"), "it is too early");
-        cluster.start(first).expect("it was a plain crash");
+        cluster.start(first).expect("the node restarts");
         cluster.run(5 * SECOND / 2)?;
         // The key must expire even though there were no writes.
         for node in cluster.node_ids() {
@@ -287,13 +288,13 @@ fn change(cluster: &mut StoreCluster, kind: ChangeKind) {
 }
 
 #[test]
-fn a_replica_is_added_and_another_removed_under_load() {
-    run("a_replica_is_added_and_another_removed_under_load", 2, |seed| {
+fn membership_changes_under_load() {
+    run("membership_changes_under_load", 2, |seed| {
         let mut cluster = cutting(1, seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 0);
-        for at in 0..6 {
-            load.add_client(&mut cluster, NodeId(at % 3 + 1));
+        for index in 0..6 {
+            load.add_client(&mut cluster, NodeId(index % 3 + 1));
         }
         load.run(&mut cluster, SECOND)?;
         let fourth = NodeId(4);
@@ -306,20 +307,20 @@ fn a_replica_is_added_and_another_removed_under_load() {
 
         // The node keeps its member id across a crash.
         cluster.crash(fourth, Crash::LoseAll);
-        cluster.start(fourth).expect("it was a plain crash");
+        cluster.start(fourth).expect("the node restarts");
         load.run(&mut cluster, SECOND / 2)?;
         load.finish(&mut cluster, 5 * SECOND)?;
         check_states(&mut cluster, &[NodeId(1), NodeId(2), NodeId(3), fourth]);
 
-        let gone = leader(&mut cluster);
-        change(&mut cluster, ChangeKind::Remove(gone));
-        let left: Vec<_> = cluster.node_ids().into_iter().filter(|&id| id != gone).collect();
+        let removed = leader(&mut cluster);
+        change(&mut cluster, ChangeKind::Remove(removed));
+        let left: Vec<_> = cluster.node_ids().into_iter().filter(|&id| id != removed).collect();
         cluster.run(2 * SECOND)?;
         // The removal survives a crash, and the group does not need the removed node.
-        cluster.crash(gone, Crash::LoseAll);
-        cluster.start(gone).expect("it was a plain crash");
+        cluster.crash(removed, Crash::LoseAll);
+        cluster.start(removed).expect("the node restarts");
         cluster.run(2 * SECOND)?;
-        assert!(cluster.status(gone).is_none(), "{gone} has a replica again");
+        assert!(cluster.status(removed).is_none(), "{removed} has a replica again");
         load.verify(&mut cluster, left[0], u64::MAX)?;
         check_states(&mut cluster, &left);
         Ok(())
@@ -337,8 +338,8 @@ fn ask_change(cluster: &mut StoreCluster, kind: ChangeKind, time: Duration) -> O
 
 /// The tick that would expire the key is rejected, and must not be retried in a busy loop.
 #[test]
-fn a_leader_whose_disk_is_full_does_not_spin_while_a_key_is_due() {
-    run("a_leader_whose_disk_is_full_does_not_spin_while_a_key_is_due", 2, |seed| {
+fn full_disk_does_not_spin_on_expiry() {
+    run("full_disk_does_not_spin_on_expiry", 2, |seed| {
         let mut cluster = cluster(seed);
         let leader = leader(&mut cluster);
         ask(&mut cluster, leader, &["SET", "key", "value", "PX", "2000"]);
@@ -359,8 +360,8 @@ fn a_leader_whose_disk_is_full_does_not_spin_while_a_key_is_due() {
 /// A frame is duplicated, and the leader's full disk regains space between the copies. A write that
 /// was refused with "nothing was written" must not take effect through the second copy.
 #[test]
-fn what_was_refused_in_one_copy_of_a_frame_is_not_taken_in_the_other() {
-    run("what_was_refused_in_one_copy_of_a_frame_is_not_taken_in_the_other", 3, |seed| {
+fn duplicate_frame_does_not_revive_refused_write() {
+    run("duplicate_frame_does_not_revive_refused_write", 3, |seed| {
         let mut cluster = cluster(seed);
         let leader = leader(&mut cluster);
         let follower = NodeId(leader.0 % 3 + 1);
@@ -369,8 +370,8 @@ fn what_was_refused_in_one_copy_of_a_frame_is_not_taken_in_the_other() {
         cluster.disk(leader).set_capacity(used);
         cluster.run(SECOND)?;
         let delay_max = Duration::from_millis(40);
-        let all_twice = Quality { delay_max, doubled: 1000, ..Quality::good() };
-        cluster.network().set_quality(all_twice);
+        let duplicating = Quality { delay_max, doubled: 1000, ..Quality::good() };
+        cluster.network().set_quality(duplicating);
         let clients: Vec<_> = (0..10).map(|_| cluster.client(follower)).collect();
         let (mut written, mut refused, mut unknown) = (0, 0, 0);
         for round in 0..300 {
@@ -383,10 +384,10 @@ fn what_was_refused_in_one_copy_of_a_frame_is_not_taken_in_the_other() {
                 }
             }
             cluster.run(Duration::from_millis(5))?;
-            for ended in cluster.take_ended() {
-                match ended.reply() {
+            for completed in cluster.take_ended() {
+                match completed.reply() {
                     Some(Reply::Integer(_)) => written += 1,
-                    _ if ended.is_unknown() => unknown += 1,
+                    _ if completed.is_unknown() => unknown += 1,
                     _ => refused += 1,
                 }
             }
@@ -397,7 +398,7 @@ fn what_was_refused_in_one_copy_of_a_frame_is_not_taken_in_the_other() {
         let expected = written..=written + unknown;
         assert!(
             count.is_some_and(|count: u64| expected.contains(&count)),
-            "{count:?} were written, and {expected:?} were said to be"
+            "{count:?} were written, and {expected:?} were expected"
         );
         Ok(())
     });
@@ -405,8 +406,8 @@ fn what_was_refused_in_one_copy_of_a_frame_is_not_taken_in_the_other() {
 
 /// A transfer to a dead node must time out promptly, since it blocks all other changes.
 #[test]
-fn a_transfer_that_leads_nowhere_is_given_up() {
-    run("a_transfer_that_leads_nowhere_is_given_up", 2, |seed| {
+fn transfer_to_dead_node_times_out() {
+    run("transfer_to_dead_node_times_out", 2, |seed| {
         let mut cluster = cluster(seed);
         let down = NodeId(leader(&mut cluster).0 % 3 + 1);
         // Let all followers catch up, so that the leader attempts the transfer.
@@ -423,14 +424,14 @@ fn a_transfer_that_leads_nowhere_is_given_up() {
 /// If a node loses its directory while it is being added, the pending addition must not block its
 /// removal, or the addition of its next directory.
 #[test]
-fn a_node_that_never_comes_can_be_removed_while_it_is_added() {
-    run("a_node_that_never_comes_can_be_removed_while_it_is_added", 2, |seed| {
+fn pending_addition_can_be_removed() {
+    run("pending_addition_can_be_removed", 2, |seed| {
         let mut cluster = cutting(1, seed);
         leader(&mut cluster);
         let (fourth, incarnation) = (NodeId(4), cluster.incarnation(NodeId(4)));
         cluster.crash(fourth, Crash::LoseAll);
         let add = ChangeKind::Add(fourth, incarnation);
-        assert_eq!(ask_change(&mut cluster, add, SECOND), None, "nobody is there to be added");
+        assert_eq!(ask_change(&mut cluster, add, SECOND), None, "the node is down");
         let remove = ChangeKind::Remove(fourth);
         assert_eq!(ask_change(&mut cluster, remove, 2 * SECOND), Some(true));
         cluster.wipe(fourth);
@@ -445,8 +446,8 @@ fn a_node_that_never_comes_can_be_removed_while_it_is_added() {
 /// The leader that adds a replica is deposed before the entry commits. The node's orphaned replica
 /// must give way to a later one, or the node could never be added again.
 #[test]
-fn a_replica_whose_addition_was_lost_gives_way_to_the_next_one() {
-    run("a_replica_whose_addition_was_lost_gives_way_to_the_next_one", 3, |seed| {
+fn orphaned_replica_is_replaced() {
+    run("orphaned_replica_is_replaced", 3, |seed| {
         let mut cluster = cutting(1, seed);
         let first = leader(&mut cluster);
         let fourth = NodeId(4);
@@ -457,7 +458,7 @@ fn a_replica_whose_addition_was_lost_gives_way_to_the_next_one() {
         let add = ChangeKind::Add(fourth, cluster.incarnation(fourth));
         cluster.change(first, add);
         cluster.run(SECOND / 10)?;
-        let orphan = cluster.status(fourth).expect("it was told to begin").raft.me;
+        let orphan = cluster.status(fourth).expect("the replica was created").raft.me;
         cluster.network().partition(&[vec![first], vec![fourth], others.clone()]);
         cluster.run(SECOND)?;
         assert!(others.contains(&leader(&mut cluster)), "the first leader still leads");
@@ -468,54 +469,54 @@ fn a_replica_whose_addition_was_lost_gives_way_to_the_next_one() {
         assert_ne!(member, orphan);
         // The orphaned replica never returns, even if a leader addresses it.
         cluster.crash(fourth, Crash::LoseAll);
-        cluster.start(fourth).expect("it was a plain crash");
+        cluster.start(fourth).expect("the node restarts");
         assert_eq!(cluster.status(fourth).map(|status| status.raft.me), Some(member));
         Ok(())
     });
 }
 
 #[test]
-fn a_follower_that_lags_gets_a_snapshot() {
-    run("a_follower_that_lags_gets_a_snapshot", 2, |seed| {
+fn lagging_follower_gets_snapshot() {
+    run("lagging_follower_gets_snapshot", 2, |seed| {
         let mut cluster = cutting(0, seed);
         let leader = leader(&mut cluster);
-        let behind = NodeId(leader.0 % 3 + 1);
+        let lagging = NodeId(leader.0 % 3 + 1);
         let mut load = Load::new(&mut cluster, 0);
-        for at in 0..4 {
+        for index in 0..4 {
             load.add_client(
                 &mut cluster,
-                if at % 2 == 0 { leader } else { NodeId(behind.0 % 3 + 1) },
+                if index % 2 == 0 { leader } else { NodeId(lagging.0 % 3 + 1) },
             );
         }
-        cluster.crash(behind, Crash::LoseAll);
+        cluster.crash(lagging, Crash::LoseAll);
         for _ in 0..4 {
             load.next_chapter();
             load.run(&mut cluster, SECOND / 2)?;
         }
-        cluster.start(behind).expect("it was a plain crash");
+        cluster.start(lagging).expect("the node restarts");
         load.run(&mut cluster, SECOND)?;
         load.finish(&mut cluster, 5 * SECOND)?;
-        load.verify(&mut cluster, behind, u64::MAX)?;
-        assert!(cluster.snapshots(behind).1 > 0, "it caught up without a snapshot");
+        load.verify(&mut cluster, lagging, u64::MAX)?;
+        assert!(cluster.snapshots(lagging).1 > 0, "it caught up without a snapshot");
         check_states(&mut cluster, &[NodeId(1), NodeId(2), NodeId(3)]);
         Ok(())
     });
 }
 
 #[test]
-fn a_replica_that_has_lost_its_state_gets_one_from_a_peer() {
-    run("a_replica_that_has_lost_its_state_gets_one_from_a_peer", 1, |seed| {
+fn lost_state_is_restored_from_peer() {
+    run("lost_state_is_restored_from_peer", 1, |seed| {
         let mut cluster = cutting(0, seed);
         let leader = leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 4);
         load.run(&mut cluster, 2 * SECOND)?;
-        let unlucky = NodeId(leader.0 % 3 + 1);
-        cluster.crash(unlucky, Crash::LoseAll);
-        assert!(cluster.damage_state(unlucky, GROUP), "it had no state");
-        cluster.start(unlucky).expect("its log is whole");
-        assert!(!cluster.is_member(unlucky), "it serves without a state");
+        let victim = NodeId(leader.0 % 3 + 1);
+        cluster.crash(victim, Crash::LoseAll);
+        assert!(cluster.damage_state(victim, GROUP), "it had no state");
+        cluster.start(victim).expect("its log is intact");
+        assert!(!cluster.is_member(victim), "it serves without a state");
         load.run(&mut cluster, 2 * SECOND)?;
-        assert!(cluster.is_member(unlucky) && !cluster.lacks_states(), "nobody gave it a state");
+        assert!(cluster.is_member(victim) && !cluster.lacks_states(), "no peer restored its state");
         load.finish(&mut cluster, 5 * SECOND)?;
         check_states(&mut cluster, &[NodeId(1), NodeId(2), NodeId(3)]);
         Ok(())
@@ -523,24 +524,24 @@ fn a_replica_that_has_lost_its_state_gets_one_from_a_peer() {
 }
 
 #[test]
-fn a_state_whose_files_are_refused_is_kept() {
+fn unreadable_state_is_kept() {
     let mut cluster = cutting(0, 1);
     let leader = leader(&mut cluster);
     ask(&mut cluster, leader, &["SET", "key", "value"]);
     let node = NodeId(leader.0 % 3 + 1);
-    cluster.run(SECOND).expect("nothing happens");
+    cluster.run(SECOND).expect("no violation");
     let before = cluster.state_hash(node);
     cluster.crash(node, Crash::LoseAll);
     cluster.refuse_states(node, 2);
     assert!(cluster.start(node).is_err(), "it starts without its state");
     cluster.start(node).expect("the files can be read again");
-    cluster.run(SECOND).expect("nothing happens");
+    cluster.run(SECOND).expect("no violation");
     assert_eq!(cluster.state_hash(node).map(|(_, hash)| hash), before.map(|(_, hash)| hash));
 }
 
 #[test]
-fn leadership_is_handed_over_without_an_error() {
-    run("leadership_is_handed_over_without_an_error", 2, |seed| {
+fn leadership_transfer_causes_no_errors() {
+    run("leadership_transfer_causes_no_errors", 2, |seed| {
         let mut cluster = cluster(seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 6);
@@ -561,8 +562,8 @@ fn leadership_is_handed_over_without_an_error() {
 }
 
 #[test]
-fn writes_are_taken_at_once_after_everything_was_down_for_long() {
-    run("writes_are_taken_at_once_after_everything_was_down_for_long", 2, |seed| {
+fn writes_succeed_after_long_downtime() {
+    run("writes_succeed_after_long_downtime", 2, |seed| {
         let mut cluster = cluster(seed);
         leader(&mut cluster);
         let mut load = Load::new(&mut cluster, 6);
@@ -571,7 +572,7 @@ fn writes_are_taken_at_once_after_everything_was_down_for_long() {
         let nodes = cluster.node_ids();
         nodes.iter().for_each(|&node| cluster.crash(node, Crash::LoseAll));
         cluster.run(3600 * SECOND)?;
-        nodes.iter().for_each(|&node| cluster.start(node).expect("a plain crash"));
+        nodes.iter().for_each(|&node| cluster.start(node).expect("the node restarts"));
         load.run(&mut cluster, SECOND)?;
         load.finish(&mut cluster, 5 * SECOND)?;
         // The same holds for a node that was down for long while the others kept running.
@@ -582,22 +583,26 @@ fn writes_are_taken_at_once_after_everything_was_down_for_long() {
             load.run(&mut cluster, SECOND / 20)?;
         }
         load.finish(&mut cluster, 5 * SECOND)?;
-        let known = (load.refused, load.unknown);
-        cluster.start(away).expect("a plain crash");
+        let errors_before = (load.refused, load.unknown);
+        cluster.start(away).expect("the node restarts");
         for _ in 0..3 {
             load.add_client(&mut cluster, away);
         }
         load.run(&mut cluster, SECOND)?;
         load.finish(&mut cluster, 5 * SECOND)?;
-        assert_eq!((known, (load.refused, load.unknown)), ((0, 0), (0, 0)), "errors at start");
+        assert_eq!(
+            (errors_before, (load.refused, load.unknown)),
+            ((0, 0), (0, 0)),
+            "errors at start"
+        );
         load.verify(&mut cluster, away, u64::MAX)
     });
 }
 
 /// The leader picks the victims, and all replicas must end up with the same keys.
 #[test]
-fn a_full_store_evicts_the_same_keys_everywhere_through_crashes() {
-    run("a_full_store_evicts_the_same_keys_everywhere_through_crashes", 4, |seed| {
+fn replicas_evict_same_keys_across_crashes() {
+    run("replicas_evict_same_keys_across_crashes", 4, |seed| {
         let policies = ["allkeys-lru", "allkeys-random", "volatile-ttl", "volatile-lfu"];
         let policy = Policy::named(policies[seed as usize % 4]).expect("a policy of Redis");
         let limit = Limit { bytes: 10_000, policy };
@@ -613,10 +618,10 @@ fn a_full_store_evicts_the_same_keys_everywhere_through_crashes() {
                 let nodes = cluster.running();
                 let node = nodes[key % nodes.len()];
                 let words = ["SET", &format!("key:{round}:{key}"), &long, "EX", "9000"];
-                let ended = ask(&mut cluster, node, &words);
-                assert!(ended.error().is_none() || key >= 40, "{:?}", ended.error());
+                let completed = ask(&mut cluster, node, &words);
+                assert!(completed.error().is_none() || key >= 40, "{:?}", completed.error());
             }
-            cluster.start(down).expect("a plain crash");
+            cluster.start(down).expect("the node restarts");
         }
         cluster.run(SECOND)?;
         check_states(&mut cluster, &[NodeId(1), NodeId(2), NodeId(3)]);
@@ -628,22 +633,22 @@ fn a_full_store_evicts_the_same_keys_everywhere_through_crashes() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_of_nodes() {
+fn store_cluster_is_deterministic() {
     let trace = |seed| {
         let mut cluster = cutting(0, seed);
         leader(&mut cluster);
         cluster.keep_trace();
         let mut load = Load::new(&mut cluster, 5);
-        let trouble = Trouble::all();
+        let faults = RandomFaults::all();
         for _ in 0..10 {
-            trouble.strike(&mut cluster).expect("no violation");
+            faults.strike(&mut cluster).expect("no violation");
             load.run(&mut cluster, SECOND / 10).expect("no violation");
         }
         cluster.trace().join("\n")
     };
     for seed in 1..=2 {
         let (first, second) = (trace(seed), trace(seed));
-        assert!(first.len() > 20_000, "hardly anything happened");
+        assert!(first.len() > 20_000, "the trace is too short");
         assert!(first == second, "seed {seed} gave two traces");
     }
     assert!(trace(1) != trace(2));

@@ -18,11 +18,11 @@ fn traces() {
 #[test]
 fn two_processes_agree() {
     let traces = || {
-        let program = std::env::current_exe().expect("a test is a program");
+        let program = std::env::current_exe().expect("the test binary has a path");
         let output = Command::new(program)
             .args(["swarm::traces", "--exact", "--nocapture"])
             .output()
-            .expect("the program is there");
+            .expect("the test binary runs");
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         text.lines().filter(|line| line.contains("trace of")).map(str::to_owned).collect::<Vec<_>>()
     };

@@ -7,7 +7,7 @@ use crate::linearizability::history;
 
 /// A golden file test. `KONTIKI_REWRITE=1` regenerates the file; review the change in a browser.
 #[test]
-fn a_stale_read_looks_as_it_did() {
+fn stale_read_matches_golden_file() {
     let history = history(
         "1..3 SET cart <empty> = OK
          4..9 SET cart apples = OK
@@ -31,14 +31,14 @@ fn a_stale_read_looks_as_it_did() {
         std::fs::write(file, &page).expect("the file");
     }
     let expected = std::fs::read_to_string(file).expect("the file");
-    assert!(page == expected, "the page has changed; KONTIKI_REWRITE=1 writes it anew");
-    for said in [
+    assert!(page == expected, "the page has changed; KONTIKI_REWRITE=1 regenerates it");
+    for fragment in [
         "was answered <strong>&quot;apples,pears&quot;</strong>",
         "<code>cart = &quot;milk&quot;</code>",
         "was last there before operation #6, <code>SET cart milk</code> by client 7, which returned \
          2.000 ms before this read was called",
     ] {
-        assert!(page.contains(said), "{said}");
+        assert!(page.contains(fragment), "{fragment}");
     }
     assert!(!page.contains("<script") && !page.contains("<empty>"));
 }

@@ -10,11 +10,11 @@ fn survives(name: &str, shards: u32) {
 }
 
 #[test]
-fn a_store_is_upgraded_node_by_node() {
-    survives("a_store_is_upgraded_node_by_node", 0);
+fn rolling_upgrade() {
+    survives("rolling_upgrade", 0);
 }
 
 #[test]
-fn a_sharded_store_is_upgraded_node_by_node() {
-    survives("a_sharded_store_is_upgraded_node_by_node", 2);
+fn sharded_rolling_upgrade() {
+    survives("sharded_rolling_upgrade", 2);
 }

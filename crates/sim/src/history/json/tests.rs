@@ -12,7 +12,7 @@ fn known(reply: Reply) -> Outcome {
 }
 
 #[test]
-fn each_outcome_has_its_form() {
+fn encodes_each_outcome() {
     let set = |outcome| line(Operation::command(3, &["SET", "k", "v", "NX"], 1000, outcome));
     let head = r#"{"client":3,"op":"SET","key":"k","value":["v","NX"],"output":"#;
     let expect = |end: &str| format!("{head}{end}\n");
@@ -31,7 +31,7 @@ fn each_outcome_has_its_form() {
 }
 
 #[test]
-fn a_transaction_is_one_line() {
+fn encodes_transaction_as_one_line() {
     let words = |text: &str| text.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
     let request = Request::Transaction(vec![words("INCR {a}n"), words("GET {a}s")]);
     let reply = Reply::Array(vec![Reply::Integer(-7), Reply::Bulk("x".into())]);
@@ -47,7 +47,7 @@ fn a_transaction_is_one_line() {
 }
 
 #[test]
-fn every_byte_comes_back() {
+fn all_bytes_round_trip() {
     let all: Vec<u8> = (0..=255).collect();
     let request =
         Request::Command(vec!["SET".into(), Bytes::from(all.clone()), Bytes::from(all.clone())]);
@@ -60,7 +60,7 @@ fn every_byte_comes_back() {
 }
 
 #[test]
-fn other_writers_may_use_spaces_and_other_orders() {
+fn accepts_whitespace_and_any_field_order() {
     let text = concat!(
         "\n { \"return\" : 5, \"call\" : 4 , \"output\" : [ ] , \"value\" : [ ], ",
         "\"key\" : \"\u{fc}\\/\\n\", \"op\" : \"get\", \"client\" : 1 } \n\n"
@@ -71,9 +71,9 @@ fn other_writers_may_use_spaces_and_other_orders() {
 }
 
 #[test]
-fn what_is_no_operation_names_its_line() {
+fn parse_error_names_its_line() {
     let good = line(Operation::command(1, &["GET", "k"], 1, known(Reply::Null)));
-    for (bad, what) in [
+    for (bad, message) in [
         ("{", "EOF while parsing an object at line 1 column 1"),
         ("[]", "not an object"),
         ("{}", "there is no client"),
@@ -85,6 +85,6 @@ fn what_is_no_operation_names_its_line() {
         (&"[".repeat(1000), "recursion limit exceeded at line 1 column 128"),
     ] {
         let error = History::from_json_lines(&format!("{good}{bad}")).expect_err(bad);
-        assert_eq!((error.line, error.what.as_str()), (2, what), "{bad}");
+        assert_eq!((error.line, error.what.as_str()), (2, message), "{bad}");
     }
 }

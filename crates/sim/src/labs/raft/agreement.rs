@@ -25,9 +25,9 @@ pub(super) fn rpc_bytes(seed: u64) -> Checked {
     let mut cluster = cluster(3, seed);
     cluster.agree("99", 3, false)?;
     let before = cluster.traffic().bytes;
-    for at in 0..10u64 {
-        let command = format!("{at}").repeat(5000);
-        demand_eq!(cluster.agree(&command, 3, false)?, at + 2, "the position");
+    for index in 0..10u64 {
+        let command = format!("{index}").repeat(5000);
+        demand_eq!(cluster.agree(&command, 3, false)?, index + 2, "the position");
     }
     let sent = cluster.traffic().bytes - before;
     demand!(sent <= 3 * 50_000 + 50_000, "{sent} bytes for 50,000 of commands");
@@ -73,14 +73,14 @@ pub(super) fn leader_failure(seed: u64) -> Checked {
 pub(super) fn fail_agree(seed: u64) -> Checked {
     let mut cluster = cluster(3, seed);
     cluster.agree("101", 3, false)?;
-    let away = after(cluster.check_one_leader()?, 1, 3);
-    cluster.disconnect(away);
+    let disconnected = after(cluster.check_one_leader()?, 1, 3);
+    cluster.disconnect(disconnected);
     cluster.agree("102", 2, false)?;
     cluster.agree("103", 2, false)?;
     cluster.run(ELECTION)?;
     cluster.agree("104", 2, false)?;
     cluster.agree("105", 2, false)?;
-    cluster.connect(away);
+    cluster.connect(disconnected);
     cluster.agree("106", 3, true)?;
     cluster.run(ELECTION)?;
     cluster.agree("107", 3, true)?;
@@ -91,14 +91,14 @@ pub(super) fn fail_no_agree(seed: u64) -> Checked {
     let mut cluster = cluster(5, seed);
     cluster.agree("10", 5, false)?;
     let leader = cluster.check_one_leader()?;
-    let away = [1, 2, 3].map(|steps| after(leader, steps, 5));
-    away.iter().for_each(|&node| cluster.disconnect(node));
+    let disconnected = [1, 2, 3].map(|steps| after(leader, steps, 5));
+    disconnected.iter().for_each(|&node| cluster.disconnect(node));
     let position = propose(&mut cluster, leader, "20")?;
     demand_eq!(position, 2, "the position");
     cluster.run(2 * ELECTION)?;
     demand_eq!(cluster.committed(2), 0, "commits without a majority");
 
-    away.iter().for_each(|&node| cluster.connect(node));
+    disconnected.iter().for_each(|&node| cluster.connect(node));
     let leader = cluster.check_one_leader()?;
     let position = propose(&mut cluster, leader, "30")?;
     demand!((2..=3).contains(&position), "position {position}");
@@ -111,9 +111,9 @@ pub(super) fn concurrent_starts(seed: u64) -> Checked {
     within_one_term(&mut cluster, |cluster, leader| {
         let Some((_, term)) = cluster.start(leader, "1") else { return Ok(false) };
         let mut positions = Vec::new();
-        for at in 0..5 {
-            match cluster.start(leader, &format!("{}", 100 + at)) {
-                Some((position, of)) if of == term => positions.push(position),
+        for index in 0..5 {
+            match cluster.start(leader, &format!("{}", 100 + index)) {
+                Some((position, entry_term)) if entry_term == term => positions.push(position),
                 _ => return Ok(false),
             }
         }
@@ -124,7 +124,7 @@ pub(super) fn concurrent_starts(seed: u64) -> Checked {
                 None => return Ok(false),
             };
         }
-        let expected = (0..5).map(|at| format!("{}", 100 + at).into_bytes()).collect();
+        let expected = (0..5).map(|index| format!("{}", 100 + index).into_bytes()).collect();
         demand_eq!(commands, expected, "the commands");
         Ok(true)
     })
@@ -209,22 +209,22 @@ pub(super) fn backup(seed: u64) -> Checked {
 pub(super) fn count(seed: u64) -> Checked {
     let mut cluster = cluster(3, seed);
     cluster.check_one_leader()?;
-    let for_election = cluster.traffic().requests;
-    demand!((1..=30).contains(&for_election), "{for_election} requests for an election");
+    let election_requests = cluster.traffic().requests;
+    demand!((1..=30).contains(&election_requests), "{election_requests} requests for an election");
 
     within_one_term(&mut cluster, |cluster, leader| {
         let before = cluster.traffic().requests;
         let Some((first, term)) = cluster.start(leader, "1") else { return Ok(false) };
-        for at in 1..=10 {
-            match cluster.start(leader, &format!("{at}")) {
-                Some((position, of)) if of == term => {
-                    demand_eq!(position, first + at, "the position");
+        for index in 1..=10 {
+            match cluster.start(leader, &format!("{index}")) {
+                Some((position, entry_term)) if entry_term == term => {
+                    demand_eq!(position, first + index, "the position");
                 }
                 _ => return Ok(false),
             }
         }
-        for at in 0..=10 {
-            if cluster.wait(first + at, 3, term)?.is_none() {
+        for index in 0..=10 {
+            if cluster.wait(first + index, 3, term)?.is_none() {
                 return Ok(false);
             }
         }

@@ -25,7 +25,7 @@ impl Client {
         let now = cluster.now();
         if let Some((command, position, until)) = self.waits.take() {
             match cluster.command(position) {
-                Some(there) if there == command.as_bytes() => self.seen.push(command),
+                Some(committed) if committed == command.as_bytes() => self.seen.push(command),
                 None if now < until => self.waits = Some((command, position, until)),
                 Some(_) | None => self.pauses_until = now + millis(cluster, 40),
             }
@@ -50,20 +50,20 @@ fn churn(mut cluster: RaftCluster) -> Checked {
     let mut clients: Vec<Client> = (0..3).map(idle).collect();
     let nodes = cluster.node_ids();
     for _ in 0..20 {
-        let at = |cluster: &mut RaftCluster| nodes[cluster.random().below(5) as usize];
+        let random_node = |cluster: &mut RaftCluster| nodes[cluster.random().below(5) as usize];
         if cluster.random().chance(200) {
-            let node = at(&mut cluster);
+            let node = random_node(&mut cluster);
             cluster.disconnect(node);
         }
         if cluster.random().chance(500) {
-            let node = at(&mut cluster);
+            let node = random_node(&mut cluster);
             if !cluster.is_running(node) {
                 cluster.restart(node);
             }
             cluster.connect(node);
         }
         if cluster.random().chance(200) {
-            let node = at(&mut cluster);
+            let node = random_node(&mut cluster);
             cluster.crash(node);
         }
         let end = cluster.now() + Duration::from_millis(700);
@@ -83,12 +83,12 @@ fn churn(mut cluster: RaftCluster) -> Checked {
     let last = fresh(&mut cluster);
     let last = cluster.agree(&last, 5, true)?;
     let log: BTreeSet<_> = (1..=last).filter_map(|position| cluster.command(position)).collect();
-    let mut seen = 0;
+    let mut committed_count = 0;
     for command in clients.into_iter().flat_map(|client| client.seen) {
         demand!(log.contains(command.as_bytes()), "{command} was committed and is gone");
-        seen += 1;
+        committed_count += 1;
     }
-    demand!(seen > 0, "nothing was committed at all");
+    demand!(committed_count > 0, "nothing was committed at all");
     Ok(())
 }
 

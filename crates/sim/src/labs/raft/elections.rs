@@ -30,7 +30,7 @@ pub(super) fn re_election(seed: u64) -> Checked {
     cluster.disconnect(second);
     cluster.disconnect(other);
     cluster.run(2 * ELECTION)?;
-    demand_eq!(cluster.connected_leader(), None, "who leads without a majority");
+    demand_eq!(cluster.connected_leader(), None, "the leader without a majority");
 
     cluster.connect(other);
     cluster.check_one_leader()?;

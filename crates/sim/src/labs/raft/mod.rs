@@ -34,7 +34,7 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-raft-many-elections",
-        "nine times any 4 of 7 elect a leader",
+        "any 4 of 7 nodes elect a leader, nine times",
         elections::many_elections,
     ),
     lab("lab-raft-basic-agree", "3 commands get the positions 1, 2, 3", agreement::basic_agree),
@@ -55,17 +55,17 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-raft-fail-agree",
-        "a follower that was away for 4 commands catches up",
+        "a follower that was disconnected for 4 commands catches up",
         agreement::fail_agree,
     ),
     lab(
         "lab-raft-fail-no-agree",
-        "3 of 5 away: nothing is committed in 2 s; back, the next position is 2 or 3",
+        "3 of 5 disconnected: nothing commits for 2 s; afterwards the next position is 2 or 3",
         agreement::fail_no_agree,
     ),
     lab(
         "lab-raft-concurrent-starts",
-        "5 proposals of one moment in one term are all committed",
+        "5 concurrent proposals in one term all commit",
         agreement::concurrent_starts,
     ),
     lab(
@@ -110,7 +110,7 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-raft-figure8-unreliable",
-        "leaders are cut off 1,000 times, half of them for long, while answers come late",
+        "leaders are cut off 1,000 times, half of them for long, while responses are delayed",
         figure_eight::figure8_unreliable,
     ),
     lab(
@@ -130,7 +130,7 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-raft-snapshot-install",
-        "a node that is cut off again and again catches up by snapshots",
+        "a node that is cut off repeatedly catches up by snapshots",
         snapshots::snapshot_install,
     ),
     lab(
@@ -140,7 +140,7 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-raft-snapshot-install-crash",
-        "a node that crashes again and again catches up by snapshots",
+        "a node that crashes repeatedly catches up by snapshots",
         snapshots::snapshot_install_crash,
     ),
     lab(
@@ -150,7 +150,7 @@ pub(super) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-raft-snapshot-all-crash",
-        "all crash five times: positions go on where they were",
+        "all crash five times: positions keep increasing",
         snapshots::snapshot_all_crash,
     ),
     lab(

@@ -24,8 +24,8 @@ pub(super) fn persist1(seed: u64) -> Checked {
     let position = cluster.agree("14", 2, true)?;
     cluster.restart(leader);
     let end = cluster.now() + Duration::from_secs(5);
-    let all = cluster.run_until(end, |cluster| cluster.committed(position) == 3)?;
-    demand!(all, "the restarted leader does not catch up");
+    let caught_up = cluster.run_until(end, |cluster| cluster.committed(position) == 3)?;
+    demand!(caught_up, "the restarted leader does not catch up");
 
     let follower = after(cluster.check_one_leader()?, 1, 3);
     cluster.crash(follower);
@@ -38,7 +38,7 @@ pub(super) fn persist1(seed: u64) -> Checked {
 pub(super) fn persist2(seed: u64) -> Checked {
     let mut cluster = cluster(5, seed);
     for round in 0..5 {
-        let command = |at| format!("{}", 10 * (round + 1) + at);
+        let command = |index| format!("{}", 10 * (round + 1) + index);
         cluster.agree(&command(0), 5, true)?;
         let leader = cluster.check_one_leader()?;
         let ring = |steps| after(leader, steps, 5);
@@ -75,24 +75,26 @@ pub(super) fn persist3(seed: u64) -> Checked {
 /// Proposes `commands` and waits until each is applied on some node, retrying for up to 10 s.
 fn agree_on_all(cluster: &mut RaftCluster, commands: &[String]) -> Checked {
     let end = cluster.now() + Duration::from_secs(10);
-    let mut left = commands.to_vec();
-    while !left.is_empty() {
-        demand!(cluster.now() < end, "{left:?} were not agreed upon");
+    let mut pending = commands.to_vec();
+    while !pending.is_empty() {
+        demand!(cluster.now() < end, "{pending:?} were not agreed upon");
         let Some(leader) = cluster.connected_leader() else {
             cluster.run(Duration::from_millis(50))?;
             continue;
         };
-        let started: Vec<_> = left
+        let started: Vec<_> = pending
             .iter()
             .filter_map(|command| Some((command.clone(), cluster.start(leader, command)?.0)))
             .collect();
-        let is_there = |cluster: &RaftCluster, (command, position): &(String, u64)| {
+        let is_committed = |cluster: &RaftCluster, (command, position): &(String, u64)| {
             cluster.command(*position).as_deref() == Some(command.as_bytes())
         };
         let until = cluster.now() + Duration::from_secs(2);
-        cluster.run_until(until, |cluster| started.iter().all(|one| is_there(cluster, one)))?;
-        for one in started.iter().filter(|one| is_there(cluster, one)) {
-            left.retain(|command| *command != one.0);
+        cluster.run_until(until, |cluster| {
+            started.iter().all(|proposal| is_committed(cluster, proposal))
+        })?;
+        for proposal in started.iter().filter(|proposal| is_committed(cluster, proposal)) {
+            pending.retain(|command| *command != proposal.0);
         }
     }
     Ok(())
@@ -101,7 +103,7 @@ fn agree_on_all(cluster: &mut RaftCluster, commands: &[String]) -> Checked {
 pub(super) fn unreliable_agree(seed: u64) -> Checked {
     let mut cluster = unreliable(5, seed);
     for round in 1..50 {
-        let commands: Vec<_> = (0..5).map(|at| format!("{}", 100 * round + at)).collect();
+        let commands: Vec<_> = (0..5).map(|index| format!("{}", 100 * round + index)).collect();
         agree_on_all(&mut cluster, &commands)?;
     }
     cluster.network().set_quality(crate::network::Quality::good());

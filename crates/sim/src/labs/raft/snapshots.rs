@@ -29,7 +29,7 @@ fn agree(cluster: &mut RaftCluster, expected: usize) -> Result<u64, Violation> {
     cluster.agree(&command, expected, true)
 }
 
-fn run(network: Quality, victim_does: Victim, seed: u64) -> Checked {
+fn run(network: Quality, fault: Victim, seed: u64) -> Checked {
     let mut cluster = compacting(network, seed);
     agree(&mut cluster, 3)?;
     let mut leader = cluster.check_one_leader()?;
@@ -38,12 +38,12 @@ fn run(network: Quality, victim_does: Victim, seed: u64) -> Checked {
             1 => (after(leader, 1, 3), leader),
             _ => (leader, after(leader, 1, 3)),
         };
-        match victim_does {
+        match fault {
             Victim::Stays => {}
             Victim::IsCutOff => cluster.disconnect(victim),
             Victim::Crashes => cluster.crash(victim),
         }
-        if victim_does != Victim::Stays {
+        if fault != Victim::Stays {
             agree(&mut cluster, 2)?;
         }
         let count = INTERVAL / 2 + cluster.random().below(INTERVAL);
@@ -51,29 +51,29 @@ fn run(network: Quality, victim_does: Victim, seed: u64) -> Checked {
             let command = fresh(&mut cluster);
             cluster.start(sender, &command);
         }
-        let last = agree(&mut cluster, if victim_does == Victim::Stays { 3 } else { 2 })?;
+        let last = agree(&mut cluster, if fault == Victim::Stays { 3 } else { 2 })?;
         for node in cluster.node_ids() {
             let bytes = cluster.log_bytes(node);
             let applied = cluster.applied(node);
-            let judged = victim_does == Victim::Stays || node != victim;
+            let is_checked = fault == Victim::Stays || node != victim;
             // A node that has applied the last command must have compacted its log.
-            if judged && applied >= last {
+            if is_checked && applied >= last {
                 demand!(bytes < LOG_BYTES, "the log of {node} has {bytes} bytes");
             }
         }
-        match victim_does {
+        match fault {
             Victim::Stays => {}
             Victim::IsCutOff => cluster.connect(victim),
             Victim::Crashes => cluster.restart(victim),
         }
-        if victim_does != Victim::Stays {
+        if fault != Victim::Stays {
             agree(&mut cluster, 3)?;
             leader = cluster.check_one_leader()?;
         }
     }
     let nodes = cluster.node_ids();
     let installed: u64 = nodes.into_iter().map(|node| cluster.snapshots_installed(node)).sum();
-    demand!((installed > 0) == (victim_does != Victim::Stays), "{installed} snapshots installed");
+    demand!((installed > 0) == (fault != Victim::Stays), "{installed} snapshots installed");
     Ok(())
 }
 
@@ -112,8 +112,8 @@ pub(super) fn snapshot_all_crash(seed: u64) -> Checked {
         }
         let before = agree(&mut cluster, 3)?;
         crash_and_restart_all(&mut cluster);
-        let then = agree(&mut cluster, 3)?;
-        demand!(then > before, "position {then} after {before}");
+        let position_after = agree(&mut cluster, 3)?;
+        demand!(position_after > before, "position {position_after} after {before}");
     }
     Ok(())
 }

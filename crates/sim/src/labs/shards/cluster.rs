@@ -48,10 +48,10 @@ impl ShardedStore {
         let operator = service.clerk();
         let mut sharded = Self { service, operator };
         let end = sharded.service.cluster.now() + Duration::from_secs(5);
-        let led = sharded.service.cluster.run_until(end, |cluster| {
+        let all_have_leaders = sharded.service.cluster.run_until(end, |cluster| {
             cluster.groups().into_iter().all(|group| cluster.leader_of(group).is_some())
         })?;
-        demand!(led, "some group has no leader after 5 s");
+        demand!(all_have_leaders, "some group has no leader after 5 s");
         sharded.configuration()?;
         Ok(sharded)
     }
@@ -100,7 +100,7 @@ impl ShardedStore {
         let command = Parsed::Read(ownership::ask(query));
         self.service.begin_at(operator, command, Some(Target::Group(CONTROLLER)));
         let done = self.service.finish(operator)?;
-        ownership::answered(&done.reply).or_else(|why| fails(format!("the controller: {why}")))
+        ownership::answered(&done.reply).or_else(|error| fails(format!("the controller: {error}")))
     }
 
     /// Returns the latest configuration.
@@ -125,9 +125,9 @@ impl ShardedStore {
         }
     }
 
-    /// Returns the migrations that the balancer plans for `known`.
-    pub(super) fn wanted(known: &Configuration) -> Vec<(SlotSet, GroupId)> {
-        let parts = balance::plan(known, std::iter::empty(), &Loads::new());
+    /// Returns the migrations that the balancer plans for `configuration`.
+    pub(super) fn wanted(configuration: &Configuration) -> Vec<(SlotSet, GroupId)> {
+        let parts = balance::plan(configuration, std::iter::empty(), &Loads::new());
         balance::cut(&parts, &Loads::new(), Cut { slots_max: 1500, ..Cut::default() })
     }
 
@@ -138,7 +138,7 @@ impl ShardedStore {
     pub(super) fn plan(&mut self, parts: Vec<(SlotSet, GroupId)>) -> Checked {
         match self.submit(Op::Plan { at: None, parts })? {
             Reply::Planned { .. } => Ok(()),
-            other => fails(format!("a plan is answered by {other:?}")),
+            other => fails(format!("a plan returns {other:?}")),
         }
     }
 
@@ -151,8 +151,8 @@ impl ShardedStore {
             Reply::Done { .. } => {}
             other => return fails(format!("{group} is to leave: {other:?}")),
         }
-        let known = self.configuration()?;
-        self.plan(Self::wanted(&known))?;
+        let configuration = self.configuration()?;
+        self.plan(Self::wanted(&configuration))?;
         self.moved(MOVED_WITHIN)
     }
 
@@ -162,13 +162,13 @@ impl ShardedStore {
     /// A migration is still running after `time`.
     pub(super) fn moved(&mut self, time: Duration) -> Checked {
         let end = self.service.cluster.now() + time;
-        let is_over = |cluster: &mut crate::store_cluster::StoreCluster| {
+        let is_finished = |cluster: &mut crate::store_cluster::StoreCluster| {
             cluster.moves().is_some_and(|moves| moves.is_empty())
         };
-        if self.service.cluster.run_until(end, is_over)? {
+        if self.service.cluster.run_until(end, is_finished)? {
             return Ok(());
         }
-        fails(format!("{:?} are under way after {time:?}", self.service.cluster.moves()))
+        fails(format!("{:?} are still migrating after {time:?}", self.service.cluster.moves()))
     }
 
     /// Returns the owner of a key's slot.
@@ -177,7 +177,7 @@ impl ShardedStore {
     /// The slot is unassigned.
     pub(super) fn owner(&mut self, key: &str) -> Result<GroupId, Violation> {
         let owner = self.configuration()?.owner(Slot::of(key.as_bytes()));
-        owner.map_or_else(|| fails(format!("nobody has {key}")), Ok)
+        owner.map_or_else(|| fails(format!("no group owns {key}")), Ok)
     }
 
     /// Writes `count` keys. Each value repeats the key's name to a length of `bytes`.
@@ -186,7 +186,7 @@ impl ShardedStore {
     /// A write fails.
     pub(super) fn fill(&mut self, count: usize, bytes: usize) -> Result<Vec<String>, Violation> {
         let clerk = self.service.clerk();
-        let keys: Vec<String> = (0..count).map(|at| format!("key-{at}")).collect();
+        let keys: Vec<String> = (0..count).map(|index| format!("key-{index}")).collect();
         for key in &keys {
             let reply = self.service.ask(clerk, &["SET", key, &value(key, bytes)])?;
             demand_eq!(reply, kontiki_kv::Reply::Ok, "a put");
@@ -201,8 +201,8 @@ impl ShardedStore {
     pub(super) fn check(&mut self, keys: &[String], bytes: usize) -> Checked {
         let clerk = self.service.clerk();
         for key in keys {
-            let found = self.service.get(clerk, key)?;
-            demand_eq!(found, value(key, bytes).into_bytes(), "a value");
+            let value_read = self.service.get(clerk, key)?;
+            demand_eq!(value_read, value(key, bytes).into_bytes(), "a value");
         }
         Ok(())
     }
@@ -223,17 +223,19 @@ impl ShardedStore {
             self.service.begin(clerk, &[b"GET", key.as_bytes()])?;
         }
         let end = self.service.cluster.now() + time;
-        let mut answered = Vec::new();
+        let mut readable = Vec::new();
         while let Some(event) = self.service.next(end)? {
             let crate::labs::store::Event::Done(done) = event else { continue };
-            let Some(at) = clerks.iter().position(|clerk| *clerk == done.clerk) else { continue };
-            let right = kontiki_kv::Reply::Bulk(value(&keys[at], bytes).into());
-            demand_eq!(done.reply, right, "a value");
-            answered.push(keys[at].clone());
+            let Some(index) = clerks.iter().position(|clerk| *clerk == done.clerk) else {
+                continue;
+            };
+            let expected = kontiki_kv::Reply::Bulk(value(&keys[index], bytes).into());
+            demand_eq!(done.reply, expected, "a value");
+            readable.push(keys[index].clone());
         }
         clerks.into_iter().for_each(|clerk| self.service.abandon(clerk));
-        answered.sort();
-        Ok(answered)
+        readable.sort();
+        Ok(readable)
     }
 }
 

@@ -14,17 +14,17 @@ pub(in crate::labs) const SUITE: &[Lab] = &[
     lab("lab-shardctrler-leave", "two of four groups leave: the others share evenly", leave),
     lab(
         "lab-shardctrler-historical-queries",
-        "six configurations, each node of the controller down in turn: all as they were",
+        "six configurations, each node of the controller down in turn: history is unchanged",
         historical_queries,
     ),
     lab(
         "lab-shardctrler-move",
-        "10 moves: the epoch rises, the slots are where they were put",
+        "10 migrations: the epoch increases, and each slot reaches its target",
         moves,
     ),
     lab(
         "lab-shardctrler-concurrent",
-        "10 operators move slots at once: what is accepted is done, every slot is owned",
+        "10 operators move slots at once: accepted plans complete, and every slot is owned",
         concurrent,
     ),
     lab(
@@ -32,14 +32,19 @@ pub(in crate::labs) const SUITE: &[Lab] = &[
         "no slot moves between groups that stay",
         minimal_transfer,
     ),
-    lab("lab-shardctrler-agree", "the leader is killed: the others say the same", agree),
+    lab(
+        "lab-shardctrler-agree",
+        "the leader is killed: the next leader has the same configuration",
+        agree,
+    ),
 ];
 
-fn even(known: &Configuration) -> Checked {
-    let counts: Vec<usize> = known.groups().map(|(id, _)| known.slots_of(Some(id)).len()).collect();
-    let (least, most) = (counts.iter().min(), counts.iter().max());
-    demand!(most.zip(least).is_some_and(|(most, least)| most - least <= 1), "{counts:?} slots");
-    demand!(known.slots_of(None).is_empty(), "slots without an owner");
+fn even(configuration: &Configuration) -> Checked {
+    let counts: Vec<usize> =
+        configuration.groups().map(|(id, _)| configuration.slots_of(Some(id)).len()).collect();
+    let (min, max) = (counts.iter().min(), counts.iter().max());
+    demand!(max.zip(min).is_some_and(|(max, min)| max - min <= 1), "{counts:?} slots");
+    demand!(configuration.slots_of(None).is_empty(), "slots without an owner");
     Ok(())
 }
 
@@ -48,9 +53,9 @@ fn leave(seed: u64) -> Checked {
     even(&sharded.configuration()?)?;
     for group in [GroupId(1), GroupId(3)] {
         sharded.leave(group)?;
-        let known = sharded.configuration()?;
-        demand!(known.group(group).is_none(), "{group} is still there");
-        even(&known)?;
+        let configuration = sharded.configuration()?;
+        demand!(configuration.group(group).is_none(), "{group} is still there");
+        even(&configuration)?;
     }
     let refused = sharded.submit(Op::Leave { groups: vec![GroupId(2), GroupId(4)] })?;
     demand!(matches!(refused, Reply::Refused { .. }), "the last groups leave: {refused:?}");
@@ -68,10 +73,14 @@ fn one(at: Slot) -> SlotSet {
 fn historical_queries(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 2, None)?;
     let mut saved = vec![sharded.configuration()?];
-    for at in 0..5 {
-        let known = sharded.configuration()?;
-        let to = if known.owner(slot(at)) == Some(GroupId(1)) { GroupId(2) } else { GroupId(1) };
-        sharded.plan(vec![(one(slot(at)), to)])?;
+    for index in 0..5 {
+        let configuration = sharded.configuration()?;
+        let to = if configuration.owner(slot(index)) == Some(GroupId(1)) {
+            GroupId(2)
+        } else {
+            GroupId(1)
+        };
+        sharded.plan(vec![(one(slot(index)), to)])?;
         sharded.moved(MOVED_WITHIN)?;
         saved.push(sharded.configuration()?);
     }
@@ -79,7 +88,7 @@ fn historical_queries(seed: u64) -> Checked {
         sharded.service.crash(node);
         for before in &saved {
             let now = sharded.configuration_at(Some(before.epoch()))?;
-            demand!(now == *before, "configuration {} is another one", before.epoch());
+            demand!(now == *before, "configuration {} has changed", before.epoch());
         }
         sharded.service.start(node)?;
     }
@@ -88,54 +97,61 @@ fn historical_queries(seed: u64) -> Checked {
 
 fn moves(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 3, None)?;
-    let mut put = Vec::new();
-    for at in 0..10 {
-        let (from, known) = (slot(at * 1600), sharded.configuration()?);
-        let others = (1..=3).map(GroupId).filter(|group| known.owner(from) != Some(*group));
+    let mut placements = Vec::new();
+    for index in 0..10 {
+        let (from, configuration) = (slot(index * 1600), sharded.configuration()?);
+        let others = (1..=3).map(GroupId).filter(|group| configuration.owner(from) != Some(*group));
         let others: Vec<GroupId> = others.collect();
         let to = others[sharded.service.cluster.random().below(2) as usize];
         sharded.plan(vec![(one(from), to)])?;
         sharded.moved(MOVED_WITHIN)?;
         let epoch = sharded.configuration()?.epoch();
-        demand!(epoch > known.epoch(), "the epoch is {epoch} after {}", known.epoch());
-        put.push((from, to));
+        demand!(
+            epoch > configuration.epoch(),
+            "the epoch is {epoch} after {}",
+            configuration.epoch()
+        );
+        placements.push((from, to));
     }
-    let known = sharded.configuration()?;
-    for (slot, to) in put {
-        demand_eq!(known.owner(slot), Some(to), "the owner");
+    let configuration = sharded.configuration()?;
+    for (slot, to) in placements {
+        demand_eq!(configuration.owner(slot), Some(to), "the owner");
     }
     Ok(())
 }
 
 fn concurrent(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 3, None)?;
-    let known = sharded.configuration()?;
+    let configuration = sharded.configuration()?;
     let operators: Vec<_> = (0..10).map(|_| sharded.service.clerk()).collect();
-    let mut asked = Vec::new();
+    let mut requested = Vec::new();
     for &operator in &operators {
         let from = slot(sharded.service.cluster.random().below(8) * 2000);
         let to = GroupId(sharded.service.cluster.random().between(1, 3) as u32);
         sharded.begin(operator, Op::Plan { at: None, parts: vec![(one(from), to)] });
-        asked.push((from, to));
+        requested.push((from, to));
     }
     let mut accepted = Vec::new();
     let end = sharded.service.cluster.now() + Duration::from_secs(10);
-    let mut left = operators.len();
-    while left > 0
+    let mut pending = operators.len();
+    while pending > 0
         && let Some(event) = sharded.service.next(end)?
     {
         let crate::labs::store::Event::Done(done) = event else { continue };
         let at = operators.iter().position(|operator| *operator == done.clerk);
-        let told = kontiki_replica::ownership::told(&done.reply);
+        let decision = kontiki_replica::ownership::told(&done.reply);
         let planned = Ok(true)
-            == told.map(|told| {
-                matches!(told, kontiki_shard::Told::Decided { reply: Reply::Planned { .. }, .. })
+            == decision.map(|decision| {
+                matches!(
+                    decision,
+                    kontiki_shard::Told::Decided { reply: Reply::Planned { .. }, .. }
+                )
             });
-        accepted.extend(at.filter(|_| planned).map(|at| asked[at]));
-        left -= 1;
+        accepted.extend(at.filter(|_| planned).map(|at| requested[at]));
+        pending -= 1;
     }
-    demand_eq!(left, 0, "operators without an answer");
-    demand!(!accepted.is_empty(), "nothing was accepted of {asked:?} on {known:?}");
+    demand_eq!(pending, 0, "operators without an answer");
+    demand!(!accepted.is_empty(), "nothing was accepted of {requested:?} on {configuration:?}");
     sharded.moved(MOVED_WITHIN)?;
     let now = sharded.configuration()?;
     for (slot, _) in &accepted {
@@ -162,9 +178,9 @@ fn minimal_transfer(seed: u64) -> Checked {
         }
     }
     for (id, _) in after.groups() {
-        let (had, has) = (before.slots_of(Some(id)), after.slots_of(Some(id)));
-        let moved = had.iter().filter(|slot| !has.contains(*slot)).count();
-        demand_eq!(moved, 0, "slots that a group that stays has given away");
+        let (old_slots, new_slots) = (before.slots_of(Some(id)), after.slots_of(Some(id)));
+        let moved = old_slots.iter().filter(|slot| !new_slots.contains(*slot)).count();
+        demand_eq!(moved, 0, "the number of slots lost by a remaining group");
     }
     even(&after)
 }
@@ -172,13 +188,16 @@ fn minimal_transfer(seed: u64) -> Checked {
 fn agree(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 3, None)?;
     sharded.leave(GroupId(2))?;
-    let known = sharded.configuration()?;
+    let configuration = sharded.configuration()?;
     for _ in 0..3 {
         let Some(leader) = sharded.service.cluster.leader_of(CONTROLLER) else {
             return crate::labs::fails("the controller has no leader".to_owned());
         };
         sharded.service.crash(leader);
-        demand!(sharded.configuration()? == known, "another leader says something else");
+        demand!(
+            sharded.configuration()? == configuration,
+            "the next leader has a different configuration"
+        );
         sharded.service.start(leader)?;
     }
     Ok(())

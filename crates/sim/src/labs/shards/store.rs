@@ -16,22 +16,22 @@ use crate::labs::{Lab, fails, lab};
 pub(in crate::labs) const SUITE: &[Lab] = &[
     lab(
         "lab-shardkv-static-shards",
-        "2 groups, one shut: exactly the other's keys are answered in 2 s; then all",
+        "2 groups, one down: only the other's keys are served, until it restarts",
         static_shards,
     ),
     lab(
         "lab-shardkv-rejection",
-        "a group that does not have the slot is asked by name: nothing takes effect there",
+        "a request sent to a group that does not own the slot has no effect there",
         rejection,
     ),
     lab(
         "lab-shardkv-leave",
-        "a group leaves and is shut a second later: all of its data is with the others",
+        "a group leaves and shuts down a second later: the others have all its data",
         leave,
     ),
     lab(
         "lab-shardkv-snapshot",
-        "30 keys, 1000 B of log: moves, all restarted, all there",
+        "30 keys, 1000 B of log: migrations and a full restart lose nothing",
         snapshot,
     ),
     lab(
@@ -41,12 +41,12 @@ pub(in crate::labs) const SUITE: &[Lab] = &[
     ),
     lab(
         "lab-shardkv-concurrent-restarts",
-        "10 clerks append, slots go back and forth, all groups restarted in mid-move",
+        "10 clerks append, slots migrate back and forth, all groups restarted during a migration",
         |seed| appends(seed, Kind::Restarts),
     ),
     lab(
         "lab-shardkv-concurrent",
-        "10 clerks append while slots go back and forth: each once, in order",
+        "10 clerks append while slots migrate back and forth: each once, in order",
         |seed| appends(seed, Kind::Good),
     ),
     lab("lab-shardkv-unreliable", "the same over an unreliable network", |seed| {
@@ -54,34 +54,39 @@ pub(in crate::labs) const SUITE: &[Lab] = &[
     }),
     lab(
         "lab-shardkv-delete",
-        "30 keys of 1000 B go and come back: at the end each group needs bytes for its own only",
+        "30 keys of 1000 B migrate away and back: each group stores only its own keys",
         delete,
     ),
     lab(
         "lab-shardkv-unaffected",
-        "a move whose target is shut cannot end: keys of other slots are served in 2 s",
+        "while a migration's target is down, keys of other slots are served in 2 s",
         unaffected,
     ),
     lab(
         "lab-shardkv-partial",
-        "of two moves one cannot end: the slots of the other are served at once",
+        "one of two migrations stalls: the other's slots are served immediately",
         partial,
     ),
     lab(
         "lab-shardkv-move-waits-for-its-group",
-        "a move does not end while its source is down, and does within 5 s after",
+        "a migration waits while its source is down, then finishes within 5 s",
         waits,
     ),
     lab(
         "lab-shardkv-recover-controller",
-        "5 times the controller's leader is cut off in mid-move: another one ends it, no harm after",
+        "5 times the controller's leader is cut off during a migration: the next leader finishes \
+         it",
         recover_controller,
     ),
 ];
 
-fn of_group(known: &kontiki_shard::Configuration, keys: &[String], group: GroupId) -> Vec<String> {
-    let is_its = |key: &&String| known.owner(Slot::of(key.as_bytes())) == Some(group);
-    let mut keys: Vec<String> = keys.iter().filter(is_its).cloned().collect();
+fn of_group(
+    configuration: &kontiki_shard::Configuration,
+    keys: &[String],
+    group: GroupId,
+) -> Vec<String> {
+    let is_owned = |key: &&String| configuration.owner(Slot::of(key.as_bytes())) == Some(group);
+    let mut keys: Vec<String> = keys.iter().filter(is_owned).cloned().collect();
     keys.sort();
     keys
 }
@@ -89,31 +94,32 @@ fn of_group(known: &kontiki_shard::Configuration, keys: &[String], group: GroupI
 fn static_shards(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 2, None)?;
     let keys = sharded.fill(10, 10)?;
-    let known = sharded.configuration()?;
+    let configuration = sharded.configuration()?;
     sharded.shut(GroupId(1));
-    let expected = of_group(&known, &keys, GroupId(2));
+    let expected = of_group(&configuration, &keys, GroupId(2));
     demand!(!expected.is_empty() && expected.len() < 10, "all keys are in one group");
-    let answered = sharded.answered(&keys, 10, Duration::from_secs(2))?;
-    demand_eq!(answered, expected, "what is answered");
+    let readable = sharded.answered(&keys, 10, Duration::from_secs(2))?;
+    demand_eq!(readable, expected, "the set of readable keys");
     sharded.start(GroupId(1))?;
     sharded.check(&keys, 10)
 }
 
 /// Returns one of `keys` that `group` does not own.
 fn of_another(
-    known: &kontiki_shard::Configuration,
+    configuration: &kontiki_shard::Configuration,
     keys: &[String],
     group: GroupId,
 ) -> Result<String, Violation> {
-    let found = keys.iter().find(|key| known.owner(Slot::of(key.as_bytes())) != Some(group));
+    let found =
+        keys.iter().find(|key| configuration.owner(Slot::of(key.as_bytes())) != Some(group));
     found.cloned().map_or_else(|| fails("all keys are in one group".to_owned()), Ok)
 }
 
 fn rejection(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 2, None)?;
     let keys = sharded.fill(10, 10)?;
-    let known = sharded.configuration()?;
-    let key = of_another(&known, &keys, GroupId(1))?;
+    let configuration = sharded.configuration()?;
+    let key = of_another(&configuration, &keys, GroupId(1))?;
     // Shut down the owner, so that any reply must come from the wrong group.
     sharded.shut(GroupId(2));
     for words in [["GET", key.as_str(), ""], ["SET", key.as_str(), "wrong"]] {
@@ -156,10 +162,10 @@ fn leave(seed: u64) -> Checked {
 
 /// Migrates each slot that holds one of `keys` to the next group.
 fn rotate(sharded: &mut ShardedStore, keys: &[String], groups: u32) -> Checked {
-    let known = sharded.configuration()?;
+    let configuration = sharded.configuration()?;
     let mut parts = Vec::new();
     for group in (1..=groups).map(GroupId) {
-        let slots = of_group(&known, keys, group);
+        let slots = of_group(&configuration, keys, group);
         let slots: SlotSet = slots.iter().map(|key| Slot::of(key.as_bytes())).collect();
         if !slots.is_empty() {
             parts.push((slots, GroupId(group.0 % groups + 1)));
@@ -184,9 +190,9 @@ fn snapshot(seed: u64) -> Checked {
 fn miss_change(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 3, Some(1000))?;
     let keys = sharded.fill(12, 20)?;
-    for (which, changes) in [(0, 4), (1, 2)] {
+    for (replica, changes) in [(0, 4), (1, 2)] {
         let down: Vec<_> =
-            (0..=3).map(|group| ShardedStore::nodes(GroupId(group))[which]).collect();
+            (0..=3).map(|group| ShardedStore::nodes(GroupId(group))[replica]).collect();
         down.iter().for_each(|&node| sharded.service.crash(node));
         for _ in 0..changes {
             rotate(&mut sharded, &keys, 3)?;
@@ -219,11 +225,11 @@ fn appends(seed: u64, kind: Kind) -> Checked {
         if round >= 6 && moved > 3 {
             break;
         }
-        let Some(known) = sharded.service.cluster.configuration() else {
+        let Some(configuration) = sharded.service.cluster.configuration() else {
             return fails("no configuration is known".to_owned());
         };
         let from = GroupId(round % 3 + 1);
-        let parts = vec![(known.slots_of(Some(from)), GroupId((round + 1) % 3 + 1))];
+        let parts = vec![(configuration.slots_of(Some(from)), GroupId((round + 1) % 3 + 1))];
         if !sharded.service.is_busy(operator) && !parts[0].0.is_empty() {
             sharded.begin(operator, Op::Plan { at: None, parts });
             moved += 1;
@@ -240,13 +246,13 @@ fn appends(seed: u64, kind: Kind) -> Checked {
         }
         appenders.run(&mut sharded.service, Duration::from_secs(2))?;
     }
-    demand!(moved > 3, "only {moved} moves were asked for");
+    demand!(moved > 3, "only {moved} migrations were requested");
     sharded.service.make_reliable();
     appenders.run(&mut sharded.service, Duration::from_secs(1))?;
     appenders.stop(&mut sharded.service)?;
     sharded.moved(MOVED_WITHIN)?;
     let epoch = sharded.configuration()?.epoch();
-    demand!(epoch.0 > 3, "slots have changed hands up to epoch {epoch} only");
+    demand!(epoch.0 > 3, "ownership changed only up to epoch {epoch}");
     let nodes = sharded.service.cluster.node_ids();
     appenders.check(&mut sharded.service, &nodes)
 }
@@ -273,24 +279,24 @@ fn delete(seed: u64) -> Checked {
 
 /// Starts migrating all slots of `from`. The migration stalls because the target is shut down.
 fn stuck(sharded: &mut ShardedStore, from: GroupId, to: GroupId) -> Checked {
-    let known = sharded.configuration()?;
+    let configuration = sharded.configuration()?;
     sharded.shut(to);
-    sharded.plan(vec![(known.slots_of(Some(from)), to)])
+    sharded.plan(vec![(configuration.slots_of(Some(from)), to)])
 }
 
 fn unaffected(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 3, Some(3000))?;
     let keys = sharded.fill(30, 20)?;
-    let known = sharded.configuration()?;
-    let third = of_group(&known, &keys, GroupId(3));
+    let configuration = sharded.configuration()?;
+    let third = of_group(&configuration, &keys, GroupId(3));
     stuck(&mut sharded, GroupId(1), GroupId(2))?;
     demand!(!third.is_empty(), "no key is in the third group");
     for _ in 0..3 {
-        let answered = sharded.answered(&third, 20, Duration::from_secs(2))?;
-        demand_eq!(answered, third, "what is answered");
+        let readable = sharded.answered(&third, 20, Duration::from_secs(2))?;
+        demand_eq!(readable, third, "the set of readable keys");
     }
     let moves = sharded.service.cluster.moves().unwrap_or_default();
-    demand!(moves.len() == 1, "{moves:?} are under way");
+    demand!(moves.len() == 1, "{moves:?} are migrating");
     sharded.start(GroupId(2))?;
     sharded.moved(MOVED_WITHIN)?;
     sharded.check(&keys, 20)
@@ -299,8 +305,8 @@ fn unaffected(seed: u64) -> Checked {
 fn partial(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 3, Some(3000))?;
     let keys = sharded.fill(30, 20)?;
-    let known = sharded.configuration()?;
-    let moving = of_group(&known, &keys, GroupId(1));
+    let configuration = sharded.configuration()?;
+    let moving = of_group(&configuration, &keys, GroupId(1));
     let (half, rest) = moving.split_at(moving.len() / 2);
     demand!(!half.is_empty(), "no key is in the first group");
     let slots = |keys: &[String]| keys.iter().map(|key| Slot::of(key.as_bytes())).collect();
@@ -310,8 +316,8 @@ fn partial(seed: u64) -> Checked {
     for key in half {
         demand_eq!(sharded.owner(key)?, GroupId(3), "the owner");
     }
-    let answered = sharded.answered(half, 20, Duration::from_secs(2))?;
-    demand_eq!(answered, half.to_vec(), "what is answered");
+    let readable = sharded.answered(half, 20, Duration::from_secs(2))?;
+    demand_eq!(readable, half.to_vec(), "the set of readable keys");
     sharded.start(GroupId(2))?;
     sharded.moved(MOVED_WITHIN)?;
     sharded.check(&keys, 20)
@@ -320,13 +326,13 @@ fn partial(seed: u64) -> Checked {
 fn waits(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 2, Some(3000))?;
     let keys = sharded.fill(20, 20)?;
-    let known = sharded.configuration()?;
+    let configuration = sharded.configuration()?;
     sharded.shut(GroupId(1));
-    sharded.plan(vec![(known.slots_of(Some(GroupId(1))), GroupId(2))])?;
+    sharded.plan(vec![(configuration.slots_of(Some(GroupId(1))), GroupId(2))])?;
     sharded.service.cluster.run(Duration::from_secs(4))?;
     let moves = sharded.service.cluster.moves().unwrap_or_default();
-    let [one] = &moves[..] else { return fails(format!("{moves:?} are under way")) };
-    demand_eq!(one.phase, Phase::Planned, "the phase");
+    let [migration] = &moves[..] else { return fails(format!("{moves:?} are migrating")) };
+    demand_eq!(migration.phase, Phase::Planned, "the phase");
     sharded.start(GroupId(1))?;
     sharded.moved(Duration::from_secs(5))?;
     sharded.check(&keys, 20)
@@ -336,9 +342,9 @@ fn recover_controller(seed: u64) -> Checked {
     let mut sharded = ShardedStore::new(seed, 2, Some(3000))?;
     let keys = sharded.fill(20, 20)?;
     for round in 0..5 {
-        let known = sharded.configuration()?;
+        let configuration = sharded.configuration()?;
         let (from, to) = (GroupId(round % 2 + 1), GroupId((round + 1) % 2 + 1));
-        sharded.plan(vec![(known.slots_of(Some(from)), to)])?;
+        sharded.plan(vec![(configuration.slots_of(Some(from)), to)])?;
         let time = sharded.service.cluster.random().time(Duration::ZERO, Duration::from_millis(20));
         sharded.service.cluster.run(time)?;
         let Some(leader) = sharded.service.cluster.leader_of(CONTROLLER) else {
@@ -351,7 +357,7 @@ fn recover_controller(seed: u64) -> Checked {
         let is_moved = sharded.service.cluster.run_until(end, |cluster| {
             cluster.configuration().is_some_and(|now| now.slots_of(Some(from)).is_empty())
         })?;
-        demand!(is_moved, "no other leader of the controller has ended the move");
+        demand!(is_moved, "no other leader of the controller finished the migration");
         sharded.service.cluster.network().heal();
         sharded.moved(MOVED_WITHIN)?;
         sharded.check(&keys, 20)?;

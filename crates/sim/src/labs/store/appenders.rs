@@ -30,8 +30,8 @@ impl Appenders {
             clerks,
             are_working: true,
         };
-        for at in 0..appenders.clerks.len() {
-            appenders.append(service, at)?;
+        for index in 0..appenders.clerks.len() {
+            appenders.append(service, index)?;
         }
         Ok(appenders)
     }
@@ -49,9 +49,9 @@ impl Appenders {
                     service.wake(Duration::from_millis(pause), done.clerk.number());
                 }
                 Event::Wake(number) => {
-                    let at = self.clerks.iter().position(|clerk| clerk.number() == number);
-                    if let (Some(at), true) = (at, self.are_working) {
-                        self.append(service, at)?;
+                    let index = self.clerks.iter().position(|clerk| clerk.number() == number);
+                    if let (Some(index), true) = (index, self.are_working) {
+                        self.append(service, index)?;
                     }
                 }
             }
@@ -81,14 +81,14 @@ impl Appenders {
     /// As [`Service::begin`].
     pub(in crate::labs) fn go_on(&mut self, service: &mut Service) -> Checked {
         self.are_working = true;
-        (0..self.clerks.len()).try_for_each(|at| self.append(service, at))
+        (0..self.clerks.len()).try_for_each(|index| self.append(service, index))
     }
 
-    fn append(&mut self, service: &mut Service, at: usize) -> Checked {
-        self.turns[at] += 1;
-        let token = format!("x {at} {} y", self.turns[at]);
-        self.values[at].push_str(&token);
-        service.begin(self.clerks[at], &[b"APPEND", key(at).as_bytes(), token.as_bytes()])
+    fn append(&mut self, service: &mut Service, index: usize) -> Checked {
+        self.turns[index] += 1;
+        let token = format!("x {index} {} y", self.turns[index]);
+        self.values[index].push_str(&token);
+        service.begin(self.clerks[index], &[b"APPEND", key(index).as_bytes(), token.as_bytes()])
     }
 
     /// Reads all keys through `nodes`, and checks that every token appears once and in order.
@@ -97,12 +97,14 @@ impl Appenders {
     /// A token is missing or duplicated.
     pub(in crate::labs) fn check(&self, service: &mut Service, nodes: &[NodeId]) -> Checked {
         let reader = service.clerk_of(nodes);
-        for (at, value) in self.values.iter().enumerate() {
-            let read = service.get(reader, &key(at))?;
-            let same = read.iter().zip(value.as_bytes()).take_while(|(a, b)| a == b).count();
+        for (index, value) in self.values.iter().enumerate() {
+            let read = service.get(reader, &key(index))?;
+            let common_prefix =
+                read.iter().zip(value.as_bytes()).take_while(|(a, b)| a == b).count();
             demand!(
                 read == value.as_bytes(),
-                "the key of appender {at} has {} bytes and not {}, and the first {same} are right",
+                "the key of appender {index} has {} bytes and not {}, and the first \
+                 {common_prefix} are right",
                 read.len(),
                 value.len()
             );
@@ -116,6 +118,6 @@ impl Appenders {
     }
 }
 
-fn key(at: usize) -> String {
-    format!("appender-{at}")
+fn key(index: usize) -> String {
+    format!("appender-{index}")
 }

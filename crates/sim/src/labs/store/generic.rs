@@ -119,10 +119,10 @@ impl Load {
             recorder: HistoryRecorder::default(),
             end: Instant(0),
         };
-        for at in 0..load.clerks.len() {
-            let key = at.to_string();
-            service.begin(load.clerks[at], &[b"SET", key.as_bytes(), b""])?;
-            let done = service.finish(load.clerks[at])?;
+        for index in 0..load.clerks.len() {
+            let key = index.to_string();
+            service.begin(load.clerks[index], &[b"SET", key.as_bytes(), b""])?;
+            let done = service.finish(load.clerks[index])?;
             load.recorder.note(&done);
         }
         Ok(load)
@@ -132,8 +132,8 @@ impl Load {
     fn round(&mut self, service: &mut Service) -> Checked {
         let now = service.cluster.now();
         self.end = now + ROUND;
-        for at in 0..self.clerks.len() {
-            self.think(service, at);
+        for index in 0..self.clerks.len() {
+            self.think(service, index);
         }
         if self.generic.partitions {
             service.wake(Duration::ZERO, PARTITION);
@@ -149,7 +149,7 @@ impl Load {
         let limit = service.cluster.now() + Duration::from_secs(60);
         self.until(service, service.cluster.now().max(self.end) + Duration::from_millis(100))?;
         while self.clerks.iter().any(|&clerk| service.is_busy(clerk)) {
-            demand!(service.cluster.now() < limit, "some clerk has no answer after a minute");
+            demand!(service.cluster.now() < limit, "a clerk has no reply after a minute");
             self.until(service, service.cluster.now() + Duration::from_millis(50))?;
         }
         Ok(())
@@ -170,11 +170,11 @@ impl Load {
                 }
                 Event::Wake(PARTITION) => {}
                 // A clerk that was busy at the end of the last round may have two timers.
-                Event::Wake(at)
+                Event::Wake(index)
                     if service.cluster.now() < self.end
-                        && !service.is_busy(self.clerks[at as usize]) =>
+                        && !service.is_busy(self.clerks[index as usize]) =>
                 {
-                    self.ask(service, at as usize)?;
+                    self.ask(service, index as usize)?;
                 }
                 Event::Wake(_) => {}
             }
@@ -182,21 +182,21 @@ impl Load {
         Ok(())
     }
 
-    fn think(&self, service: &mut Service, at: usize) {
+    fn think(&self, service: &mut Service, index: usize) {
         let pause = service.cluster.random().between(2, 20);
-        service.wake(Duration::from_millis(pause), at as u64);
+        service.wake(Duration::from_millis(pause), index as u64);
     }
 
-    fn ask(&mut self, service: &mut Service, at: usize) -> Checked {
+    fn ask(&mut self, service: &mut Service, index: usize) -> Checked {
         let random = service.cluster.random();
         let (key, action) = if self.generic.random_keys {
             (random.below(self.clerks.len() as u64) as usize, random.below(1000))
         } else {
-            (at, if random.chance(500) { 0 } else { 999 })
+            (index, if random.chance(500) { 0 } else { 999 })
         };
         self.written += 1;
         let key = key.to_string();
-        let value = format!("x {at} {} y", self.written);
+        let value = format!("x {index} {} y", self.written);
         let words: &[&[u8]] = match action {
             0..500 => &[b"APPEND", key.as_bytes(), value.as_bytes()],
             // 5% of the operations are puts, and the remainder gets.
@@ -204,33 +204,35 @@ impl Load {
             _ => &[b"GET", key.as_bytes()],
         };
         if action < 500 && !self.generic.random_keys {
-            self.values[at].push_str(&value);
+            self.values[index].push_str(&value);
         }
-        service.begin(self.clerks[at], words)
+        service.begin(self.clerks[index], words)
     }
 
     fn done(&mut self, service: &mut Service, done: &Done) -> Checked {
         self.recorder.note(done);
-        let Some(at) = self.clerks.iter().position(|&clerk| clerk == done.clerk) else {
+        let Some(index) = self.clerks.iter().position(|&clerk| clerk == done.clerk) else {
             return Ok(());
         };
         if !self.generic.random_keys
             && let Reply::Bulk(value) = &done.reply
         {
-            self.check_value(at, value)?;
+            self.check_value(index, value)?;
         }
-        self.think(service, at);
+        self.think(service, index);
         Ok(())
     }
 
-    fn check_value(&self, at: usize, value: &[u8]) -> Checked {
-        let expected = self.values[at].as_bytes();
-        let same = value.iter().zip(expected).take_while(|(one, other)| one == other).count();
-        let rest =
-            |of: &[u8]| String::from_utf8_lossy(&of[same..]).chars().take(40).collect::<String>();
+    fn check_value(&self, index: usize, value: &[u8]) -> Checked {
+        let expected = self.values[index].as_bytes();
+        let common_prefix = value.iter().zip(expected).take_while(|(a, b)| a == b).count();
+        let rest = |bytes: &[u8]| {
+            String::from_utf8_lossy(&bytes[common_prefix..]).chars().take(40).collect::<String>()
+        };
         demand!(
             value == expected,
-            "after {same} bytes the key of clerk {at} goes on with {:?}, and not with {:?}",
+            "after {common_prefix} bytes the key of clerk {index} continues with {:?}, instead \
+             of {:?}",
             rest(value),
             rest(expected)
         );
@@ -240,13 +242,13 @@ impl Load {
     /// Reads every key, and checks that each append appears once and in order.
     fn check_values(&mut self, service: &mut Service) -> Checked {
         let reader = service.clerk();
-        for at in 0..self.clerks.len() {
-            let key = at.to_string();
+        for index in 0..self.clerks.len() {
+            let key = index.to_string();
             service.begin(reader, &[b"GET", key.as_bytes()])?;
             let done = service.finish(reader)?;
             self.recorder.note(&done);
             if let (false, Reply::Bulk(value)) = (self.generic.random_keys, &done.reply) {
-                self.check_value(at, value)?;
+                self.check_value(index, value)?;
             }
         }
         let counts: BTreeMap<_, _> =

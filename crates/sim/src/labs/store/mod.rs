@@ -1,15 +1,15 @@
 //! Shared harness for the scenarios that run complete nodes.
 
 mod appenders;
-mod recorder;
 mod generic;
+mod recorder;
 mod service;
 
 use kontiki_replica::GroupConfig;
 
 pub(super) use appenders::Appenders;
-pub(super) use recorder::HistoryRecorder;
 pub(super) use generic::Generic;
+pub(super) use recorder::HistoryRecorder;
 pub(super) use service::{Clerk, Done, Event, Service};
 
 use crate::store_cluster::StoreConfig;

@@ -15,7 +15,7 @@ use kontiki_types::{ClientId, Incarnation, Instant, LogTime, NodeId, Seq};
 use crate::invariants::{Checked, Violation};
 use crate::labs::fails;
 use crate::network::Quality;
-use crate::store_cluster::{Ended, StoreCluster, StoreConfig, Woken};
+use crate::store_cluster::{CompletedCall, StoreCluster, StoreConfig, Wakeup};
 
 /// A handle to a clerk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +55,7 @@ pub(in crate::labs) struct Service {
     /// The clerk behind each outstanding cluster ticket.
     tickets: BTreeMap<u64, usize>,
     done: VecDeque<Done>,
-    ended: Vec<Ended>,
+    ended: Vec<CompletedCall>,
     is_lossy: bool,
 }
 
@@ -162,7 +162,7 @@ impl Service {
 
     /// Sends a parsed command, optionally to a specific group.
     pub(in crate::labs) fn begin_at(&mut self, clerk: Clerk, command: Parsed, to: Option<Target>) {
-        assert!(!self.is_busy(clerk), "a clerk asks one thing at a time");
+        assert!(!self.is_busy(clerk), "a clerk has one request in flight");
         let call = Call {
             command,
             to,
@@ -200,14 +200,14 @@ impl Service {
             }
             match self.cluster.wait(end)? {
                 None => return Ok(None),
-                Some(Woken::Alarm(name)) if name & SCENARIO != 0 => {
+                Some(Wakeup::Alarm(name)) if name & SCENARIO != 0 => {
                     return Ok(Some(Event::Wake(name & !SCENARIO)));
                 }
-                Some(Woken::Alarm(name)) => self.on_timeout(name),
-                Some(Woken::Something) => {
-                    for answered in self.cluster.take_answered() {
-                        if let Some(clerk) = self.tickets.remove(&answered.ticket) {
-                            self.answered(clerk, answered.answer)?;
+                Some(Wakeup::Alarm(name)) => self.on_timeout(name),
+                Some(Wakeup::Something) => {
+                    for response in self.cluster.take_answered() {
+                        if let Some(clerk) = self.tickets.remove(&response.ticket) {
+                            self.answered(clerk, response.answer)?;
                         }
                     }
                     self.ended.append(&mut self.cluster.take_ended());
@@ -226,7 +226,7 @@ impl Service {
         let end = self.cluster.now() + time;
         match self.next(end)? {
             None => Ok(()),
-            Some(event) => fails(format!("{event:?} is not expected yet")),
+            Some(event) => fails(format!("{event:?} is unexpected")),
         }
     }
 
@@ -238,14 +238,14 @@ impl Service {
         let end = self.cluster.now() + Duration::from_millis(600);
         while let Some(event) = self.next(end)? {
             if let Event::Done(done) = event {
-                return fails(format!("{done:?} is not expected yet"));
+                return fails(format!("{done:?} is unexpected"));
             }
         }
         Ok(())
     }
 
     /// Drains the completed calls of RESP connections.
-    pub(in crate::labs) fn take_ended(&mut self) -> Vec<Ended> {
+    pub(in crate::labs) fn take_ended(&mut self) -> Vec<CompletedCall> {
         std::mem::take(&mut self.ended)
     }
 
@@ -286,7 +286,7 @@ impl Service {
             match self.next(end)? {
                 Some(Event::Done(done)) if done.clerk == clerk => return Ok(done),
                 Some(Event::Done(done)) => {
-                    return fails(format!("{done:?} is not expected yet"));
+                    return fails(format!("{done:?} is unexpected"));
                 }
                 Some(Event::Wake(_)) => {}
                 None => {
@@ -305,7 +305,7 @@ impl Service {
         match self.ask(clerk, &["GET", key])? {
             Reply::Bulk(value) => Ok(value),
             Reply::Nil => Ok(Bytes::new()),
-            other => fails(format!("GET {key} is answered by {other:?}")),
+            other => fails(format!("GET {key} returns {other:?}")),
         }
     }
 
@@ -316,9 +316,9 @@ impl Service {
     pub(in crate::labs) fn leader(&mut self) -> Result<NodeId, Violation> {
         let end = self.cluster.now() + Duration::from_secs(5);
         if !self.cluster.run_until(end, |cluster| cluster.leader().is_some())? {
-            return fails("nobody leads after 5 s".to_owned());
+            return fails("no leader after 5 s".to_owned());
         }
-        self.cluster.leader().map_or_else(|| fails("nobody leads".to_owned()), Ok)
+        self.cluster.leader().map_or_else(|| fails("no leader".to_owned()), Ok)
     }
 
     /// Crashes all nodes.
@@ -410,22 +410,22 @@ impl Service {
         self.crash(node);
         self.cluster.wipe(node);
         if self.cluster.start(node).is_ok() {
-            return fails(format!("{node} starts with an empty disk as if it were the first time"));
+            return fails(format!("{node} starts on an empty, unformatted disk"));
         }
         self.cluster.format(node).or_else(fails)?;
         self.start(node)
     }
 
     /// Sends or resends a clerk's request.
-    fn attempt(&mut self, at: usize) {
-        let state = &mut self.clerks[at];
+    fn attempt(&mut self, index: usize) {
+        let state = &mut self.clerks[index];
         let node = state.nodes[state.turn % state.nodes.len()];
         let Some(call) = &mut state.call else { return };
         call.attempts += 1;
         let now = self.cluster.now();
         // Ignore a stale log time: a deadline derived from it would expire too early.
         let log_time = state.last_log_time.filter(|(_, when)| now.since(*when) < LOG_TIME_AGE_MAX);
-        let ask = match (&call.command, &call.write, log_time) {
+        let request = match (&call.command, &call.write, log_time) {
             (Parsed::Read(read), _, _) => Ask::Read(read.clone()),
             (Parsed::Write(_), Some(write), _) => Ask::Write(write.clone()),
             // Learn the log time with an empty read, as a native client does to open its session.
@@ -437,85 +437,85 @@ impl Service {
                 Ask::Write(write)
             }
         };
-        let loses = self.is_lossy && self.cluster.random().chance(100);
-        let Some(call) = &mut self.clerks[at].call else { return };
+        let drops_request = self.is_lossy && self.cluster.random().chance(100);
+        let Some(call) = &mut self.clerks[index].call else { return };
         call.loses_answer = false;
-        let timeout = if loses {
+        let timeout = if drops_request {
             LOST
         } else {
-            let to = call.to.unwrap_or_else(|| self.cluster.target_of(&ask));
-            call.ticket = self.cluster.ask_of(to, node, ask);
+            let to = call.to.unwrap_or_else(|| self.cluster.target_of(&request));
+            call.ticket = self.cluster.ask_of(to, node, request);
             match call.ticket {
                 Some(ticket) => {
-                    self.tickets.insert(ticket, at);
+                    self.tickets.insert(ticket, index);
                     call.loses_answer = self.is_lossy && self.cluster.random().chance(100);
                     ATTEMPT
                 }
                 None => LOST,
             }
         };
-        self.wait(at, timeout);
+        self.wait(index, timeout);
     }
 
     /// Schedules a retry.
-    fn later(&mut self, at: usize) {
-        self.wait(at, LOST);
+    fn later(&mut self, index: usize) {
+        self.wait(index, LOST);
     }
 
-    fn wait(&mut self, at: usize, time: Duration) {
-        let state = &mut self.clerks[at];
+    fn wait(&mut self, index: usize, time: Duration) {
+        let state = &mut self.clerks[index];
         state.alarms += 1;
-        let name = (at as u64) << 32 | (state.alarms & 0xffff_ffff);
+        let name = (index as u64) << 32 | (state.alarms & 0xffff_ffff);
         self.cluster.alarm(self.cluster.now() + time, name);
     }
 
     fn on_timeout(&mut self, name: u64) {
-        let (at, number) = ((name >> 32) as usize, name & 0xffff_ffff);
-        if self.clerks[at].alarms & 0xffff_ffff == number {
-            self.again(at);
+        let (index, number) = ((name >> 32) as usize, name & 0xffff_ffff);
+        if self.clerks[index].alarms & 0xffff_ffff == number {
+            self.again(index);
         }
     }
 
     /// Retries the request at the next node.
-    fn again(&mut self, at: usize) {
-        let state = &mut self.clerks[at];
+    fn again(&mut self, index: usize) {
+        let state = &mut self.clerks[index];
         let Some(call) = &mut state.call else { return };
         if let Some(ticket) = call.ticket.take() {
             self.cluster.give_up(ticket);
             self.tickets.remove(&ticket);
         }
         state.turn += 1;
-        self.attempt(at);
+        self.attempt(index);
     }
 
-    fn answered(&mut self, at: usize, answer: Option<Answer>) -> Checked {
+    fn answered(&mut self, index: usize, answer: Option<Answer>) -> Checked {
         let now = self.cluster.now();
-        let state = &mut self.clerks[at];
+        let state = &mut self.clerks[index];
         let node = state.nodes[state.turn % state.nodes.len()];
         let Some(call) = &mut state.call else { return Ok(()) };
         call.ticket = None;
         if call.loses_answer {
-            self.later(at);
+            self.later(index);
             return Ok(());
         }
         let Some(Answer::Reply(reply)) = answer else {
             if call.write.is_some()
                 && now.since(call.asked) > Duration::from_millis(RETENTION_MILLIS)
             {
-                return fails(format!("nobody knows any more what became of {:?}", call.command));
+                return fails(format!("the retry window has passed for {:?}", call.command));
             }
-            self.later(at);
+            self.later(index);
             return Ok(());
         };
         if let Some(log_time) = self.cluster.log_time_of(node) {
             state.last_log_time = Some((log_time, now));
         }
         if matches!((&call.command, &call.write), (Parsed::Write(_), None)) {
-            self.attempt(at);
+            self.attempt(index);
             return Ok(());
         }
         let Some(Call { command, asked, attempts, .. }) = state.call.take() else { return Ok(()) };
-        self.done.push_back(Done { clerk: Clerk(at), command, reply, asked, at: now, attempts });
+        self.done.push_back(Done { clerk: Clerk(index), command, reply, asked, at: now, attempts });
         Ok(())
     }
 }

@@ -10,22 +10,22 @@ use crate::swarm::FaultKind;
 /// Flips one bit in the kind of data that `kind` targets. Returns `false` if there is no such data.
 pub(crate) fn flip(disk: &SimDisk, kind: FaultKind, random: &mut Random) -> bool {
     let files: Vec<PathBuf> = disk.files().into_iter().map(|(path, _)| path).collect();
-    let of = |prefix: &str| -> Vec<PathBuf> {
-        let is_one = |path: &&PathBuf| name(path).starts_with(prefix) && !is_part(path);
-        files.iter().filter(is_one).cloned().collect()
+    let with_prefix = |prefix: &str| -> Vec<PathBuf> {
+        let matches = |path: &&PathBuf| name(path).starts_with(prefix) && !is_part(path);
+        files.iter().filter(matches).cloned().collect()
     };
-    let place = match kind {
+    let target = match kind {
         FaultKind::FlipInHardState => {
-            let newest = of("segment-").into_iter().rev();
+            let newest = with_prefix("segment-").into_iter().rev();
             newest.filter_map(|path| Some((hard_state(disk, &path, random)?, path))).next()
         }
         _ => {
             let prefix = if kind == FaultKind::FlipInSnapshot { "snap-" } else { "segment-" };
-            let paths = of(prefix);
+            let paths = with_prefix(prefix);
             random.pick(&paths).and_then(|path| Some((used(disk, path, random)?, path.clone())))
         }
     };
-    let Some((offset, path)) = place else { return false };
+    let Some((offset, path)) = target else { return false };
     let bit = random.below(8);
     disk.rot(&path, offset as u64, |bytes| bytes[0] ^= 1 << bit)
 }
@@ -41,9 +41,9 @@ fn is_part(path: &Path) -> bool {
 /// Picks a random offset in a file, avoiding runs of zeroes.
 fn used(disk: &SimDisk, path: &Path, random: &mut Random) -> Option<usize> {
     let bytes = disk.contents(path)?;
-    (0..64).map(|_| random.below(bytes.len() as u64) as usize).find(|&at| {
-        let end = bytes.len().min(at + 16);
-        bytes[at..end].iter().any(|&byte| byte != 0)
+    (0..64).map(|_| random.below(bytes.len() as u64) as usize).find(|&offset| {
+        let end = bytes.len().min(offset + 16);
+        bytes[offset..end].iter().any(|&byte| byte != 0)
     })
 }
 
@@ -54,9 +54,9 @@ fn hard_state(disk: &SimDisk, path: &Path, random: &mut Random) -> Option<usize>
     const BODY_MIN: u8 = 9;
     const BODY_MAX: u8 = 33;
     let bytes = disk.contents(path)?;
-    let is_one =
+    let matches =
         |window: &&[u8]| matches!(window, [0x01 | 0x81, 1, 0, 0, 0, BODY_MIN | BODY_MAX, 0, 0, 0]);
-    let found = bytes.windows(HEADER).enumerate().rfind(|(_, window)| is_one(window));
-    let (at, window) = found?;
-    Some(at + HEADER + random.below(u64::from(window[5])) as usize)
+    let last = bytes.windows(HEADER).enumerate().rfind(|(_, window)| matches(window));
+    let (offset, window) = last?;
+    Some(offset + HEADER + random.below(u64::from(window[5])) as usize)
 }

@@ -33,11 +33,11 @@ struct Part {
 
 const fn part(
     kinds: &'static [FaultKind],
-    hits: FaultTarget,
-    begins: (u64, u64),
-    lasts: (u64, u64),
+    target: FaultTarget,
+    start: (u64, u64),
+    duration: (u64, u64),
 ) -> Part {
-    Part { kinds, hits, begins, lasts }
+    Part { kinds, hits: target, begins: start, lasts: duration }
 }
 
 const CRASH: &[FaultKind] = &[Kill, PowerLoss, PartialPowerLoss];
@@ -156,9 +156,9 @@ pub(crate) fn faults(config: &Config, random: &mut Random) -> Vec<Fault> {
         .collect();
     let end = faults.iter().map(|fault| fault.at + fault.length).max().unwrap_or(Duration::ZERO);
     let latest = FAULTS_UNTIL.saturating_sub(end).max(FAULTS_FROM);
-    let begin = random.time(FAULTS_FROM, latest);
+    let start = random.time(FAULTS_FROM, latest);
     for (fault, part) in faults.iter_mut().zip(*recipe) {
-        fault.at += begin;
+        fault.at += start;
         fault.kind = random.pick(part.kinds).copied().unwrap_or(fault.kind);
         fault.seed = random.number();
     }

@@ -41,16 +41,16 @@ impl DamageMap {
         self.known.values().all(|membership| {
             [&membership.voters, &membership.outgoing].into_iter().all(|voters| {
                 let voters = voters.iter().filter(|voter| Some(voter.node) != leaving);
-                let (mut all, mut whole) = (0, 0);
+                let (mut total, mut intact) = (0, 0);
                 for voter in voters {
-                    all += 1;
+                    total += 1;
                     // A re-added replica is a new member, but is on the same suspect disk.
-                    let hit = Some(voter.node) == node
+                    let is_damaged = Some(voter.node) == node
                         || self.damaged.contains(voter)
                         || self.suspects.contains(&voter.node);
-                    whole += usize::from(!hit);
+                    intact += usize::from(!is_damaged);
                 }
-                all == 0 || whole > all / 2
+                total == 0 || intact > total / 2
             })
         })
     }
@@ -74,9 +74,9 @@ impl DamageMap {
     /// Returns whether the configuration `to` keeps an intact majority if `node` becomes a voter.
     /// In particular, a single-replica group needs an intact disk for its second replica.
     pub(crate) fn may_add(&self, node: NodeId, to: &Membership) -> bool {
-        let is_whole = |node| !self.suspects.contains(&node);
-        let whole = to.voters.iter().filter(|voter| is_whole(voter.node)).count();
-        is_whole(node) || whole > to.voters.len().div_ceil(2)
+        let is_intact = |node| !self.suspects.contains(&node);
+        let intact = to.voters.iter().filter(|voter| is_intact(voter.node)).count();
+        is_intact(node) || intact > to.voters.len().div_ceil(2)
     }
 
     /// Returns whether the replica on `node` may be removed.
@@ -102,6 +102,6 @@ impl DamageMap {
     /// Forgets a node whose directory was replaced. Its former members never return.
     pub(crate) fn is_replaced(&mut self, node: NodeId) {
         self.suspects.remove(&node);
-        self.known.retain(|(of, _), _| *of != node);
+        self.known.retain(|(owner, _), _| *owner != node);
     }
 }

@@ -41,15 +41,15 @@ const TRY_AGAIN: Duration = Duration::from_millis(2);
 const CLOCK_SAMPLE_AGE_MAX: Duration = Duration::from_secs(7);
 
 impl Swarm {
-    /// Injects the planned fault `at`, or postpones it if its precondition does not hold.
-    pub(crate) fn begin_fault(&mut self, at: usize) -> Checked {
-        let fault = self.plan.faults[at];
+    /// Injects the planned fault `index`, or postpones it if its precondition does not hold.
+    pub(crate) fn begin_fault(&mut self, index: usize) -> Checked {
+        let fault = self.plan.faults[index];
         let mut random = Random::new(fault.seed);
         let Some(target) = self.target(fault.hits, &mut random) else { return Ok(()) };
         let all = self.cluster.node_ids();
         let others: Vec<_> = all.iter().copied().filter(|&node| node != target).collect();
-        let mut struck = ActiveFault { nodes: vec![target], is_on: true, ..ActiveFault::default() };
-        let mut happened = true;
+        let mut active = ActiveFault { nodes: vec![target], is_on: true, ..ActiveFault::default() };
+        let mut injected = true;
         let timeout = self.plan.config.raft.election_timeout;
         match fault.kind {
             FaultKind::Delays
@@ -57,20 +57,20 @@ impl Swarm {
             | FaultKind::Duplicates
             | FaultKind::Reordering
             | FaultKind::Corruption => {
-                struck.quality = Some(quality(fault.kind, timeout, &mut random))
+                active.quality = Some(quality(fault.kind, timeout, &mut random))
             }
-            FaultKind::Isolation => struck.cuts = between(&[target], &others),
+            FaultKind::Isolation => active.cuts = between(&[target], &others),
             FaultKind::Split => {
                 let size = 1 + random.below(all.len() as u64 - 1) as usize;
                 let sides = shuffled(all, &mut random);
-                struck.cuts = between(&sides[..size], &sides[size..]);
+                active.cuts = between(&sides[..size], &sides[size..]);
             }
             FaultKind::Bridge => {
                 let others = shuffled(others, &mut random);
-                let (one, two) = others.split_at(others.len() / 2);
-                struck.cuts = between(one, two);
+                let (a, b) = others.split_at(others.len() / 2);
+                active.cuts = between(a, b);
             }
-            FaultKind::Ring => struck.cuts = ring(&shuffled(all, &mut random)),
+            FaultKind::Ring => active.cuts = ring(&shuffled(all, &mut random)),
             FaultKind::OneWay => {
                 let Some(&other) = random.pick(&others) else { return Ok(()) };
                 let drawn = if random.chance(500) { (target, other) } else { (other, target) };
@@ -79,10 +79,10 @@ impl Swarm {
                     _ => (drawn, random.chance(500)),
                 };
                 if is_cut {
-                    struck.cuts = vec![pair];
+                    active.cuts = vec![pair];
                 } else {
-                    let late = random.time(Duration::from_millis(50), Duration::from_millis(4000));
-                    struck.slow = vec![(pair, late)];
+                    let delay = random.time(Duration::from_millis(50), Duration::from_millis(4000));
+                    active.slow = vec![(pair, delay)];
                 }
             }
             FaultKind::Deaf | FaultKind::Mute => {
@@ -92,10 +92,10 @@ impl Swarm {
                 };
                 let pairs = others.iter().map(|&other| pair(other));
                 if random.chance(400) {
-                    struck.cuts = pairs.collect();
+                    active.cuts = pairs.collect();
                 } else {
-                    let late = up_to(timeout * 3, &mut random);
-                    struck.slow = pairs.map(|pair| (pair, late)).collect();
+                    let delay = up_to(timeout * 3, &mut random);
+                    active.slow = pairs.map(|pair| (pair, delay)).collect();
                 }
             }
             FaultKind::ClientsCut => self.cluster.cut_clients(target, fault.length),
@@ -116,11 +116,11 @@ impl Swarm {
             }
             FaultKind::TornWrite if random.chance(400) => {
                 self.cluster.watch_for_installs(true);
-                happened = false;
+                injected = false;
             }
             FaultKind::TornWrite => {
                 if !self.cluster.is_log_busy(target) {
-                    return self.try_again(at);
+                    return self.try_again(index);
                 }
                 let crash = Crash::Seed(random.number());
                 self.crash(target, crash, &mut random);
@@ -140,8 +140,8 @@ impl Swarm {
                 let rounds = random.between(2, 4);
                 for round in 1..=rounds {
                     let wait = random.time(RESTART_MIN, RESTART_MAX / 3) * round as u32;
-                    let at = self.cluster.now() + wait;
-                    self.set(at, Alarm::CrashAgain(target));
+                    let crash_at = self.cluster.now() + wait;
+                    self.set(crash_at, Alarm::CrashAgain(target));
                 }
             }
             FaultKind::Pause => {
@@ -149,7 +149,7 @@ impl Swarm {
                 // Messages to the paused node either queue in its sockets, or are lost with its
                 // connections.
                 if random.chance(500) {
-                    struck.cuts = others.iter().map(|&other| (other, target)).collect();
+                    active.cuts = others.iter().map(|&other| (other, target)).collect();
                 }
             }
             // Allow one wrong clock at a time. If most of a leader's clock samples are wrong, the
@@ -163,17 +163,17 @@ impl Swarm {
                 return Ok(());
             }
             FaultKind::WallClockJump => {
-                let ahead = random.below(7_200_000).cast_signed() - 3_600_000;
-                self.cluster.set_wall_clock(target, ahead);
+                let offset_ms = random.below(7_200_000).cast_signed() - 3_600_000;
+                self.cluster.set_wall_clock(target, offset_ms);
             }
             FaultKind::ClockDrift => {
                 // With leases, the relative drift of two clocks must stay within the configured
                 // bound.
-                let most = match self.plan.config.raft.lease {
+                let max = match self.plan.config.raft.lease {
                     Some(_) => u64::from(LEASE_DRIFT_PPM) / 2 - 100,
                     None => 200_000,
                 };
-                let ppm = random.below(2 * most).cast_signed() - most.cast_signed();
+                let ppm = random.below(2 * max).cast_signed() - max.cast_signed();
                 self.cluster.drift(target, ppm as i32);
             }
             // Corrupt only the state. The log still has everything that the replica acknowledged.
@@ -182,23 +182,23 @@ impl Swarm {
                     || self.cluster.lacks_states()
                     || !self.may_damage(target)
                 {
-                    return self.try_again(at);
+                    return self.try_again(index);
                 }
                 let crash = Crash::Kill(random.number());
                 self.crash(target, crash, &mut random);
-                happened = self.cluster.damage_state(target, GROUP);
+                injected = self.cluster.damage_state(target, GROUP);
             }
             FaultKind::FlipInLog | FaultKind::FlipInHardState | FaultKind::FlipInSnapshot => {
                 // Corruption of the last, unsealed batch is indistinguishable from a torn write.
                 // That is a documented limit of the log, so avoid it.
                 if !self.cluster.is_running(target) || self.cluster.is_writing(target) {
-                    return self.try_again(at);
+                    return self.try_again(index);
                 }
                 if !self.may_damage(target) {
                     return Ok(());
                 }
-                happened = bit_rot::flip(self.cluster.disk(target), fault.kind, &mut random);
-                if happened {
+                injected = bit_rot::flip(self.cluster.disk(target), fault.kind, &mut random);
+                if injected {
                     self.damage(target);
                 }
             }
@@ -215,13 +215,13 @@ impl Swarm {
             }
             FaultKind::WriteError | FaultKind::SyncFailure => {
                 self.cluster.excuse(target, true);
-                let what = match fault.kind {
+                let disk_fault = match fault.kind {
                     FaultKind::WriteError => DiskFault::Write,
                     _ => DiskFault::Sync,
                 };
                 // A failed disk usually keeps failing.
                 let times = if random.chance(300) { 1 } else { random.between(2, 60) };
-                (0..times).for_each(|_| self.cluster.disk(target).inject(what));
+                (0..times).for_each(|_| self.cluster.disk(target).inject(disk_fault));
             }
             FaultKind::ReadError => {
                 self.cluster.excuse(target, true);
@@ -254,71 +254,71 @@ impl Swarm {
                 if !free(&target) {
                     return Ok(());
                 }
-                struck.nodes.push(other);
-                for &node in &struck.nodes {
+                active.nodes.push(other);
+                for &node in &active.nodes {
                     self.cluster.excuse(node, true);
                     self.down(node, Crash::LoseAll);
                 }
                 self.cluster.swap_disks(target, other);
-                self.check_swapped(&struck.nodes)?;
-                self.swapped.extend(struck.nodes.iter().copied());
+                self.check_swapped(&active.nodes)?;
+                self.swapped.extend(active.nodes.iter().copied());
             }
             FaultKind::ReplicaAdded
             | FaultKind::ReplicaRemoved
             | FaultKind::ReplicaReplaced
             | FaultKind::LeadershipTransfer => {
-                happened = self.change_members(fault.kind, target, &mut random);
+                injected = self.change_members(fault.kind, target, &mut random);
             }
         }
-        if happened {
+        if injected {
             self.counts[fault.kind.number()] += 1;
         }
-        self.struck[at] = struck;
+        self.struck[index] = active;
         self.shape_network();
         self.wake_clients();
-        self.set(self.cluster.now() + fault.length, Alarm::FaultEnds(at));
+        self.set(self.cluster.now() + fault.length, Alarm::FaultEnds(index));
         Ok(())
     }
 
-    /// Heals the planned fault `at`, if it is active.
-    pub(crate) fn end_fault(&mut self, at: usize) {
-        let struck = std::mem::take(&mut self.struck[at]);
-        if !struck.is_on {
+    /// Heals the planned fault `index`, if it is active.
+    pub(crate) fn end_fault(&mut self, index: usize) {
+        let active = std::mem::take(&mut self.struck[index]);
+        if !active.is_on {
             return;
         }
         self.shape_network();
-        match self.plan.faults[at].kind {
+        match self.plan.faults[index].kind {
             FaultKind::WallClockJump => {
-                struck.nodes.iter().for_each(|&node| self.cluster.set_wall_clock(node, 0));
+                active.nodes.iter().for_each(|&node| self.cluster.set_wall_clock(node, 0));
                 self.clocks_right_at = self.cluster.now() + CLOCK_SAMPLE_AGE_MAX;
             }
             FaultKind::ClockDrift => {
-                struck.nodes.iter().for_each(|&node| self.cluster.drift(node, 0));
+                active.nodes.iter().for_each(|&node| self.cluster.drift(node, 0));
             }
             FaultKind::DiskFull => {
-                struck.nodes.iter().for_each(|&node| {
+                active.nodes.iter().for_each(|&node| {
                     self.cluster.disk(node).set_capacity(u64::MAX / 2);
                 });
             }
             FaultKind::SwappedDisks => {
-                if let [one, two] = struck.nodes[..] {
-                    self.cluster.swap_disks(one, two);
-                    self.swapped.retain(|node| *node != one && *node != two);
-                    self.restart_soon(one, RESTART_MIN);
-                    self.restart_soon(two, RESTART_MIN);
+                if let [a, b] = active.nodes[..] {
+                    self.cluster.swap_disks(a, b);
+                    self.swapped.retain(|node| *node != a && *node != b);
+                    self.restart_soon(a, RESTART_MIN);
+                    self.restart_soon(b, RESTART_MIN);
                 }
             }
             FaultKind::SyncFailure | FaultKind::WriteError => {
                 // A machine with a failed disk is eventually reset.
-                let mut random = Random::new(!self.plan.faults[at].seed);
+                let mut random = Random::new(!self.plan.faults[index].seed);
                 if random.chance(600) {
-                    struck.nodes.iter().for_each(|&node| {
+                    active.nodes.iter().for_each(|&node| {
                         self.crash(node, Crash::LoseAll, &mut random);
                     });
                 }
             }
             FaultKind::ReplicaRemoved => {
-                struck.nodes.iter().for_each(|&node| self.add_back(node));
+                active.nodes.iter().for_each(|&node| self.add_back(node));
             }
             _ => {}
         }
@@ -326,15 +326,15 @@ impl Swarm {
 
     /// Returns whether an active fault keeps the node's disk full.
     fn is_full(&self, node: NodeId) -> bool {
-        self.struck.iter().zip(&self.plan.faults).any(|(struck, fault)| {
-            fault.kind == FaultKind::DiskFull && struck.is_on && struck.nodes.contains(&node)
+        self.struck.iter().zip(&self.plan.faults).any(|(active, fault)| {
+            fault.kind == FaultKind::DiskFull && active.is_on && active.nodes.contains(&node)
         })
     }
 
     /// Returns whether a fault of this kind is active.
     fn is_lasting(&self, kind: FaultKind) -> bool {
         let mut faults = self.struck.iter().zip(&self.plan.faults);
-        faults.any(|(struck, fault)| fault.kind == kind && struck.is_on)
+        faults.any(|(active, fault)| fault.kind == kind && active.is_on)
     }
 
     /// Recomputes the network's state from all active faults.
@@ -342,14 +342,14 @@ impl Swarm {
         let mut quality = self.plan.config.network.clone();
         let network = self.cluster.network();
         network.heal();
-        for struck in &self.struck {
-            for &(from, to) in &struck.cuts {
+        for active in &self.struck {
+            for &(from, to) in &active.cuts {
                 network.cut_one_way(from, to);
             }
-            for &((from, to), late) in &struck.slow {
-                network.slow_one_way(from, to, late);
+            for &((from, to), delay) in &active.slow {
+                network.slow_one_way(from, to, delay);
             }
-            if let Some(other) = &struck.quality {
+            if let Some(other) = &active.quality {
                 quality.delay_min = quality.delay_min.max(other.delay_min);
                 quality.delay_max = quality.delay_max.max(other.delay_max);
                 quality.lost = quality.lost.max(other.lost);
@@ -361,12 +361,12 @@ impl Swarm {
     }
 
     /// Resolves a fault's target to a node.
-    fn target(&mut self, whom: FaultTarget, random: &mut Random) -> Option<NodeId> {
-        if let FaultTarget::Node(node) | FaultTarget::Way(node, _) = whom {
+    fn target(&mut self, target_kind: FaultTarget, random: &mut Random) -> Option<NodeId> {
+        if let FaultTarget::Node(node) | FaultTarget::Way(node, _) = target_kind {
             return Some(node);
         }
         let group = self.some_group(random);
-        if whom == FaultTarget::Leader
+        if target_kind == FaultTarget::Leader
             && let Some(leader) = self.cluster.leader_of(group)
         {
             return Some(leader);
@@ -375,7 +375,7 @@ impl Swarm {
         let members: Vec<_> =
             nodes.iter().copied().filter(|&node| self.cluster.is_member(node)).collect();
         let nodes = if members.is_empty() { nodes } else { members };
-        if let FaultTarget::Cast(part) = whom {
+        if let FaultTarget::Cast(role) = target_kind {
             if self.cast.is_empty() {
                 // Use the run's seed, not the fault's, so that the roles do not depend on which
                 // fault starts first.
@@ -383,7 +383,7 @@ impl Swarm {
                 let leader = self.cluster.leader_of(group);
                 self.cast.sort_by_key(|&node| Some(node) != leader);
             }
-            return self.cast.get(part % self.cast.len()).copied();
+            return self.cast.get(role % self.cast.len()).copied();
         }
         random.pick(&nodes).copied()
     }
@@ -397,11 +397,11 @@ impl Swarm {
     }
 
     /// Postpones a fault whose precondition does not hold, up to a limit.
-    fn try_again(&mut self, at: usize) -> Checked {
-        self.struck[at].tries += 1;
-        if self.struck[at].tries < TRIES_MAX {
-            let again = self.cluster.now() + TRY_AGAIN;
-            self.set(again, Alarm::FaultBegins(at));
+    fn try_again(&mut self, index: usize) -> Checked {
+        self.struck[index].tries += 1;
+        if self.struck[index].tries < TRIES_MAX {
+            let retry_at = self.cluster.now() + TRY_AGAIN;
+            self.set(retry_at, Alarm::FaultBegins(index));
         }
         Ok(())
     }
@@ -409,8 +409,8 @@ impl Swarm {
     /// Crashes a node, and schedules its restart.
     fn crash(&mut self, node: NodeId, crash: Crash, random: &mut Random) {
         if self.down(node, crash) {
-            let most = if random.chance(600) { RESTART_QUICK } else { RESTART_MAX };
-            self.restart_soon(node, random.time(RESTART_MIN, most));
+            let max = if random.chance(600) { RESTART_QUICK } else { RESTART_MAX };
+            self.restart_soon(node, random.time(RESTART_MIN, max));
         }
     }
 
@@ -460,8 +460,8 @@ impl Swarm {
     fn check_swapped(&mut self, nodes: &[NodeId]) -> Checked {
         for &node in nodes {
             if self.cluster.start(node).is_ok() {
-                let seen = format!("{node} starts on the disk of another node");
-                return Err(Violation::new("A node knows its own directory", seen));
+                let message = format!("{node} starts on the disk of another node");
+                return Err(Violation::new("A node rejects a foreign directory", message));
             }
         }
         Ok(())
@@ -476,10 +476,10 @@ fn any_crash(random: &mut Random) -> Crash {
     }
 }
 
-/// Returns a roughly log-uniform duration between `most / 32` and `most`.
-fn up_to(most: Duration, random: &mut Random) -> Duration {
-    let most = most / 2_u32.pow(random.below(5) as u32);
-    random.time(most / 2, most)
+/// Returns a roughly log-uniform duration between `max / 32` and `max`.
+fn up_to(max: Duration, random: &mut Random) -> Duration {
+    let max = max / 2_u32.pow(random.below(5) as u32);
+    random.time(max / 2, max)
 }
 
 fn quality(kind: FaultKind, timeout: Duration, random: &mut Random) -> Quality {
@@ -499,25 +499,25 @@ fn quality(kind: FaultKind, timeout: Duration, random: &mut Random) -> Quality {
 }
 
 fn shuffled(mut nodes: Vec<NodeId>, random: &mut Random) -> Vec<NodeId> {
-    for at in (1..nodes.len()).rev() {
-        nodes.swap(at, random.below(at as u64 + 1) as usize);
+    for index in (1..nodes.len()).rev() {
+        nodes.swap(index, random.below(index as u64 + 1) as usize);
     }
     nodes
 }
 
 /// Returns the cuts that partition two sides.
-fn between(one: &[NodeId], two: &[NodeId]) -> Cuts {
-    let pairs = one.iter().flat_map(|&one| two.iter().map(move |&two| (one, two)));
-    pairs.flat_map(|(one, two)| [(one, two), (two, one)]).collect()
+fn between(a: &[NodeId], b: &[NodeId]) -> Cuts {
+    let pairs = a.iter().flat_map(|&a| b.iter().map(move |&b| (a, b)));
+    pairs.flat_map(|(a, b)| [(a, b), (b, a)]).collect()
 }
 
 /// Returns the cuts that leave only ring neighbours connected.
 fn ring(nodes: &[NodeId]) -> Cuts {
     let count = nodes.len();
-    let pairs = (0..count).flat_map(|one| (0..count).map(move |two| (one, two)));
-    let apart = pairs.filter(|&(one, two)| {
-        let distance = (one + count - two) % count;
+    let pairs = (0..count).flat_map(|a| (0..count).map(move |b| (a, b)));
+    let distant = pairs.filter(|&(a, b)| {
+        let distance = (a + count - b) % count;
         distance > 1 && distance < count - 1
     });
-    apart.map(|(one, two)| (nodes[one], nodes[two])).collect()
+    distant.map(|(a, b)| (nodes[a], nodes[b])).collect()
 }

@@ -15,7 +15,7 @@ use kontiki_types::{ClientId, GroupId, Incarnation, NodeId, Seq};
 
 use super::planned::{Fault, FaultTarget};
 use crate::random::Random;
-use crate::store_cluster::{MoveStep, Stepped};
+use crate::store_cluster::{AppliedStep, MoveStep};
 use crate::swarm::session_writes::stamped;
 use crate::swarm::{ActiveFault, Alarm, FaultKind, Swarm};
 
@@ -61,7 +61,8 @@ impl MigrationNemesis {
         let mut random = Random::new(seed ^ 0xadd1e);
         let mut random = random.fork();
         let triggers = TRIGGERS.into_iter().filter(|(_, seeds, ..)| random.chance(*seeds));
-        let triggers = triggers.map(|(trigger, _, chance, most)| (trigger, chance, most)).collect();
+        let triggers =
+            triggers.map(|(trigger, _, chance, limit)| (trigger, chance, limit)).collect();
         let session =
             ClientId { incarnation: Incarnation(random.number()), boot: 0, connection: 0xadd1e };
         Self { random, triggers, session, seq: 0, aborts: Vec::new() }
@@ -69,8 +70,8 @@ impl MigrationNemesis {
 
     /// Returns the trigger that fires at this step, if any.
     fn moved_by(&mut self, step: MoveStep) -> Option<Trigger> {
-        for (trigger, chance, left) in &mut self.triggers {
-            let fits = match trigger {
+        for (trigger, chance, remaining) in &mut self.triggers {
+            let matches = match trigger {
                 Trigger::SourceHandsOver | Trigger::ClientsAsk => {
                     use MoveStep::*;
                     matches!(step, ExportOpen | ImportOpen | Chunk | Freeze)
@@ -80,8 +81,8 @@ impl MigrationNemesis {
                     matches!(step, MoveStep::Freeze | MoveStep::Complete)
                 }
             };
-            if fits && *left > 0 && self.random.chance(*chance) {
-                *left -= 1;
+            if matches && *remaining > 0 && self.random.chance(*chance) {
+                *remaining -= 1;
                 return Some(*trigger);
             }
         }
@@ -99,14 +100,14 @@ impl MigrationNemesis {
 
 impl Swarm {
     /// Possibly fires a trigger at a migration step.
-    pub(crate) fn trigger_migration_fault(&mut self, stepped: Stepped) {
+    pub(crate) fn trigger_migration_fault(&mut self, applied: AppliedStep) {
         let (now, end) = (self.cluster.now(), self.start + self.plan.faults_until);
         if now + Duration::from_millis(500) > end {
             return;
         }
-        let Some(tag) = stepped.tag else { return };
+        let Some(tag) = applied.tag else { return };
         let Some(migration_nemesis) = &mut self.migration_nemesis else { return };
-        match migration_nemesis.moved_by(stepped.step) {
+        match migration_nemesis.moved_by(applied.step) {
             None => {}
             Some(Trigger::ClientsAsk) => self.wake_clients(),
             Some(Trigger::SourceHandsOver) => self.source_hands_over(tag),
@@ -115,9 +116,9 @@ impl Swarm {
                 let then =
                     if migration_nemesis.random.chance(800) { Then::Retry } else { Then::Cancel };
                 let wait = migration_nemesis.wait();
-                let at = migration_nemesis.aborts.len();
+                let index = migration_nemesis.aborts.len();
                 migration_nemesis.aborts.push((tag, then));
-                self.set(now + wait, Alarm::Meddle(at));
+                self.set(now + wait, Alarm::Meddle(index));
             }
             Some(Trigger::ControllerCutOff) => {
                 let Some(leader) = self.cluster.leader_of(CONTROLLER) else { return };
@@ -138,19 +139,19 @@ impl Swarm {
 
     /// Adds a fault to the plan, to start after `wait`.
     pub(crate) fn add_fault(&mut self, fault: Fault, wait: Duration) {
-        let at = self.plan.faults.len();
+        let index = self.plan.faults.len();
         self.plan.faults.push(fault);
         self.struck.push(ActiveFault::default());
-        if self.only_faults.as_ref().is_none_or(|only| only.contains(&at)) {
-            self.set(self.cluster.now() + wait, Alarm::FaultBegins(at));
+        if self.only_faults.as_ref().is_none_or(|only| only.contains(&index)) {
+            self.set(self.cluster.now() + wait, Alarm::FaultBegins(index));
         }
     }
 
     /// Returns a migration's source and target, according to the controller's leader.
     fn groups_of(&self, tag: Tag) -> Option<(GroupId, GroupId)> {
         let moves = self.cluster.moves()?;
-        let found = moves.into_iter().find(|found| found.tag.id == tag.id)?;
-        Some((found.from?.id, found.to.id))
+        let migration = moves.into_iter().find(|migration| migration.tag.id == tag.id)?;
+        Some((migration.from?.id, migration.to.id))
     }
 
     fn slow_activation(&mut self, tag: Tag) {
@@ -161,12 +162,12 @@ impl Swarm {
         let Some(migration_nemesis) = &mut self.migration_nemesis else { return };
         let length =
             migration_nemesis.random.time(Duration::from_millis(20), Duration::from_millis(400));
-        let hits = FaultTarget::Way(from, to);
+        let fault_target = FaultTarget::Way(from, to);
         let fault = Fault {
             kind: FaultKind::OneWay,
             at,
             length,
-            hits,
+            hits: fault_target,
             seed: migration_nemesis.random.number(),
         };
         self.add_fault(fault, Duration::ZERO);
@@ -189,11 +190,11 @@ impl Swarm {
     }
 
     /// Asks the controller to abort an attempt, without waiting for the reply.
-    pub(crate) fn abort(&mut self, at: usize) {
+    pub(crate) fn abort(&mut self, index: usize) {
         let nodes = self.cluster.running();
         let log_time = self.controller_time();
         let Some(migration_nemesis) = &mut self.migration_nemesis else { return };
-        let Some(&(tag, then)) = migration_nemesis.aborts.get(at) else { return };
+        let Some(&(tag, then)) = migration_nemesis.aborts.get(index) else { return };
         let write = ownership::tell(&Call::Decide { op: Op::Abort { tag, then, why: Why::Asked } });
         migration_nemesis.seq += 1;
         let write =

@@ -22,7 +22,7 @@ use kontiki_types::{Instant, NodeId};
 
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
-use crate::store_cluster::{Call, ClientId, Ended};
+use crate::store_cluster::{Call, ClientId, CompletedCall};
 use crate::swarm::{Alarm, Swarm};
 use native::NativeBankClient;
 
@@ -75,19 +75,19 @@ struct Reading {
     ledgers: Vec<Option<Vec<u64>>>,
 }
 
-fn broken(seen: String) -> Checked {
-    Err(Violation::new("Transactions are whole and in order", seen))
+fn broken(message: String) -> Checked {
+    Err(Violation::new("Transactions are atomic and ordered", message))
 }
 
-/// Builds an atomic read of all accounts. With `holds`, it includes a no-op write, so that it takes
-/// locks.
-fn read_all(holds: bool) -> Call {
+/// Builds an atomic read of all accounts. With `takes_locks`, it includes a no-op write, so that it
+/// takes locks.
+fn read_all(takes_locks: bool) -> Call {
     let mut call = Call::new(&["MULTI"]);
     for ledger in 0..LEDGERS {
         call = call.then(&["LRANGE", &format!("{{r{ledger}}}ledger"), "0", "-1"]);
         call = call.then(&["GET", &format!("{{r{ledger}}}amount")]);
     }
-    if holds {
+    if takes_locks {
         call = call.then(&["DEL", "{r0}nothing"]);
     }
     call.then(&["EXEC"])
@@ -119,11 +119,11 @@ impl Swarm {
     pub(crate) fn make_bank_clients(&mut self) {
         let nodes = self.cluster.node_ids();
         let mut random = Random::new(self.plan.seed ^ 0x1ed6e5);
-        for at in 0..self.plan.bank_clients {
+        for index in 0..self.plan.bank_clients {
             let random = random.fork();
-            let client = self.cluster.client(nodes[at % nodes.len()]);
+            let client = self.cluster.client(nodes[index % nodes.len()]);
             self.bank.clients.push(BankClient { client, random, generation: 0, in_flight: None });
-            self.schedule_bank_call(at);
+            self.schedule_bank_call(index);
         }
         self.make_native_bank_clients(self.plan.bank_clients / 2, &mut random);
     }
@@ -134,50 +134,50 @@ impl Swarm {
             && native_clients.iter().all(NativeBankClient::is_free)
     }
 
-    fn schedule_bank_call(&mut self, at: usize) {
-        let bank_client = &mut self.bank.clients[at];
+    fn schedule_bank_call(&mut self, index: usize) {
+        let bank_client = &mut self.bank.clients[index];
         let wait = bank_client.random.time(THINK.0, THINK.1);
         bank_client.generation += 1;
         let generation = bank_client.generation;
-        self.set(self.cluster.now() + wait, Alarm::Bookkeeper(at, generation));
+        self.set(self.cluster.now() + wait, Alarm::Bookkeeper(index, generation));
     }
 
     /// Handles a client's timer: sends its next call, or times out the current one.
-    pub(crate) fn bank_alarm(&mut self, at: usize, generation: u64) {
-        let bank_client = &mut self.bank.clients[at];
+    pub(crate) fn bank_alarm(&mut self, index: usize, generation: u64) {
+        let bank_client = &mut self.bank.clients[index];
         if bank_client.generation != generation {
             return;
         }
         let client = bank_client.client;
         if bank_client.in_flight.is_some() {
-            return self.reconnect_bank_client(at);
+            return self.reconnect_bank_client(index);
         }
         if !self.is_serving {
             return;
         }
-        let (call, doing) = match bank_client.random.below(8) {
-            at @ 0..=1 => (read_all(at == 0), BankCall::Read),
+        let (call, pending) = match bank_client.random.below(8) {
+            index @ 0..=1 => (read_all(index == 0), BankCall::Read),
             2 | 3 => {
                 let ledger = bank_client.random.below(LEDGERS as u64) as usize;
                 let name = format!("{{r{ledger}}}ledger");
                 (Call::new(&["LRANGE", &name, "0", "-1"]), BankCall::ReadOne(ledger))
             }
-            _ => self.write_entry(at),
+            _ => self.write_entry(index),
         };
         if !self.cluster.call(client, &call) {
-            self.reconnect_bank_client(at);
-            return self.schedule_bank_call(at);
+            self.reconnect_bank_client(index);
+            return self.schedule_bank_call(index);
         }
-        let bank_client = &mut self.bank.clients[at];
-        bank_client.in_flight = Some(doing);
+        let bank_client = &mut self.bank.clients[index];
+        bank_client.in_flight = Some(pending);
         bank_client.generation += 1;
         let generation = bank_client.generation;
-        self.set(self.cluster.now() + TIMEOUT, Alarm::Bookkeeper(at, generation));
+        self.set(self.cluster.now() + TIMEOUT, Alarm::Bookkeeper(index, generation));
     }
 
-    fn reconnect_bank_client(&mut self, at: usize) {
+    fn reconnect_bank_client(&mut self, index: usize) {
         let nodes = self.cluster.node_ids();
-        let bank_client = &mut self.bank.clients[at];
+        let bank_client = &mut self.bank.clients[index];
         let node = bank_client.random.pick(&nodes).copied().unwrap_or(nodes[0]);
         let client = bank_client.client;
         self.cluster.turn_to(client, node);
@@ -185,9 +185,9 @@ impl Swarm {
 
     /// Builds a write to one, two or three accounts. The first account receives what the others
     /// pay.
-    fn write_entry(&mut self, at: usize) -> (Call, BankCall) {
+    fn write_entry(&mut self, index: usize) -> (Call, BankCall) {
         let Bank { clients, entries, .. } = &mut self.bank;
-        let random = &mut clients[at].random;
+        let random = &mut clients[index].random;
         let number = entries.len() as u64;
         let first = random.below(LEDGERS as u64) as usize;
         let count = random.between(1, 3) as usize;
@@ -202,8 +202,8 @@ impl Swarm {
             1 => Call::new(&["RPUSH", &format!("{{r{first}}}ledger"), &name]),
             _ => Call::new(&["MULTI"]),
         };
-        for (place, ledger) in ledgers.iter().enumerate().filter(|_| count > 1) {
-            let amount = if place == 0 { count as i64 - 1 } else { -1 };
+        for (position, ledger) in ledgers.iter().enumerate().filter(|_| count > 1) {
+            let amount = if position == 0 { count as i64 - 1 } else { -1 };
             let amount = (amount * 7).to_string();
             call = call.then(&["RPUSH", &format!("{{r{ledger}}}ledger"), &name]);
             call = call.then(&["INCRBY", &format!("{{r{ledger}}}amount"), &amount]);
@@ -215,37 +215,43 @@ impl Swarm {
     }
 
     /// Handles a completed call. Returns the call if it belongs to another workload.
-    pub(crate) fn on_bank_reply(&mut self, ended: Ended) -> Result<Option<Ended>, Violation> {
-        let is_it = |bank_client: &BankClient| bank_client.client == ended.client;
-        let Some(at) = self.bank.clients.iter().position(is_it) else { return Ok(Some(ended)) };
-        match self.bank.clients[at].in_flight.take() {
+    pub(crate) fn on_bank_reply(
+        &mut self,
+        completed: CompletedCall,
+    ) -> Result<Option<CompletedCall>, Violation> {
+        let matches = |bank_client: &BankClient| bank_client.client == completed.client;
+        let Some(index) = self.bank.clients.iter().position(matches) else {
+            return Ok(Some(completed));
+        };
+        match self.bank.clients[index].in_flight.take() {
             Some(BankCall::Write(number)) => {
-                let is_refused = ended.whole && !ended.is_unknown() && ended.error().is_some();
+                let is_refused =
+                    completed.whole && !completed.is_unknown() && completed.error().is_some();
                 if let Some(entry) = self.bank.entries.get_mut(&number) {
                     entry.is_refused = is_refused;
-                    entry.answered = Some(ended.at).filter(|_| {
-                        matches!(ended.reply(), Some(Reply::Integer(_) | Reply::Array(_)))
+                    entry.answered = Some(completed.at).filter(|_| {
+                        matches!(completed.reply(), Some(Reply::Integer(_) | Reply::Array(_)))
                     });
                 }
             }
             Some(BankCall::Read) => {
-                if let Some(Reply::Array(parts)) = ended.reply() {
-                    self.bank.has_read_all(parts, ended.asked, ended.at)?;
+                if let Some(Reply::Array(parts)) = completed.reply() {
+                    self.bank.has_read_all(parts, completed.asked, completed.at)?;
                 }
             }
             Some(BankCall::ReadOne(ledger)) => {
-                if let Some(reply @ Reply::Array(_)) = ended.reply() {
+                if let Some(reply @ Reply::Array(_)) = completed.reply() {
                     let mut ledgers = vec![None; LEDGERS];
                     ledgers[ledger] = Some(entries_in(reply));
-                    self.bank.has_read(ledgers, ended.asked, ended.at)?;
+                    self.bank.has_read(ledgers, completed.asked, completed.at)?;
                 }
             }
             None => {}
         }
-        if !ended.whole {
-            self.reconnect_bank_client(at);
+        if !completed.whole {
+            self.reconnect_bank_client(index);
         }
-        self.schedule_bank_call(at);
+        self.schedule_bank_call(index);
         Ok(None)
     }
 
@@ -254,13 +260,13 @@ impl Swarm {
         if self.bank.clients.is_empty() {
             return Ok(());
         }
-        let asked = self.cluster.now();
+        let sent_at = self.cluster.now();
         let reply = self.ask_finally(nodes[0], &read_all(false))?;
         let Reply::Array(parts) = reply else {
-            return broken(format!("the last reading is {reply:?}"));
+            return broken(format!("the final read is {reply:?}"));
         };
         let at = self.cluster.now();
-        self.bank.has_read_all(&parts, asked, at)
+        self.bank.has_read_all(&parts, sent_at, at)
     }
 }
 
@@ -271,73 +277,82 @@ impl Bank {
         self.entries.values().filter(is_done).count() + self.readings.len()
     }
 
-    fn has_read_all(&mut self, parts: &[Reply], asked: Instant, at: Instant) -> Checked {
+    fn has_read_all(&mut self, parts: &[Reply], sent_at: Instant, at: Instant) -> Checked {
         let (mut ledgers, mut sum) = (Vec::new(), 0);
         for pair in parts.chunks_exact(2) {
             ledgers.push(Some(entries_in(&pair[0])));
             sum += pair.get(1).map(numbers_in).unwrap_or_default().iter().sum::<i64>();
         }
         if sum != 0 {
-            return broken(format!("at {at:?} the amounts add up to {sum}: {parts:?}"));
+            return broken(format!("at {at:?} the balances sum to {sum}: {parts:?}"));
         }
-        self.has_read(ledgers, asked, at)
+        self.has_read(ledgers, sent_at, at)
     }
 
-    fn has_read(&mut self, ledgers: Vec<Option<Vec<u64>>>, asked: Instant, at: Instant) -> Checked {
-        let reading = Reading { asked, at, ledgers };
-        self.verify(&reading)?;
-        self.readings.push(reading);
+    fn has_read(
+        &mut self,
+        ledgers: Vec<Option<Vec<u64>>>,
+        sent_at: Instant,
+        at: Instant,
+    ) -> Checked {
+        let read = Reading { asked: sent_at, at, ledgers };
+        self.verify(&read)?;
+        self.readings.push(read);
         Ok(())
     }
 
-    fn verify(&self, reading: &Reading) -> Checked {
-        let &Reading { asked, at, ref ledgers } = reading;
-        let mut places: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
+    fn verify(&self, read: &Reading) -> Checked {
+        let &Reading { asked: sent_at, at, ref ledgers } = read;
+        let mut ledgers_by_transfer: BTreeMap<u64, Vec<usize>> = BTreeMap::new();
         for (ledger, entries) in ledgers.iter().enumerate() {
             let entries = entries.iter().flatten();
-            entries.for_each(|entry| places.entry(*entry).or_default().push(ledger));
+            entries.for_each(|entry| ledgers_by_transfer.entry(*entry).or_default().push(ledger));
         }
         // Each transfer must be atomic, and consistent with its reply.
         for (number, entry) in &self.entries {
             let is_read = |ledger: &usize| ledgers[*ledger].is_some();
-            let mut wanted: Vec<usize> = entry.ledgers.iter().copied().filter(is_read).collect();
-            wanted.sort_unstable();
-            if wanted.is_empty() {
+            let mut expected: Vec<usize> = entry.ledgers.iter().copied().filter(is_read).collect();
+            expected.sort_unstable();
+            if expected.is_empty() {
                 continue;
             }
-            let found = places.remove(number);
-            if found.as_ref().is_some_and(|found| *found != wanted) {
+            let found = ledgers_by_transfer.remove(number);
+            if found.as_ref().is_some_and(|found| *found != expected) {
                 return broken(format!(
-                    "at {at:?} entry {number} is in {found:?}, not in {wanted:?}"
+                    "at {at:?} transfer {number} is in {found:?}, not in {expected:?}"
                 ));
             }
             if found.is_some() && entry.is_refused {
-                return broken(format!("at {at:?} entry {number} is there, which was refused"));
+                return broken(format!("at {at:?} transfer {number} is present, but was refused"));
             }
-            if found.is_none() && entry.answered.is_some_and(|answered| answered < asked) {
-                return broken(format!("at {at:?} entry {number} is missing, which was answered"));
+            if found.is_none() && entry.answered.is_some_and(|answered| answered < sent_at) {
+                return broken(format!(
+                    "at {at:?} transfer {number} is missing, but was acknowledged"
+                ));
             }
         }
-        if let Some(number) = places.keys().next() {
-            return broken(format!("at {at:?} there is entry {number}, which nobody has written"));
+        if let Some(number) = ledgers_by_transfer.keys().next() {
+            return broken(format!(
+                "at {at:?} there is transfer {number}, which was never written"
+            ));
         }
         // Reads must be totally ordered, consistently with real time.
         for other in &self.readings {
             let both = || ledgers.iter().zip(&other.ledgers);
             let pairs =
                 || both().filter_map(|(own, others)| Some((own.as_ref()?, others.as_ref()?)));
-            let has_all = pairs().all(|(own, others)| own.starts_with(others));
-            let is_in = pairs().all(|(own, others)| others.starts_with(own));
-            let follows = if other.at < asked {
-                has_all
+            let is_extension = pairs().all(|(own, others)| own.starts_with(others));
+            let is_prefix = pairs().all(|(own, others)| others.starts_with(own));
+            let follows = if other.at < sent_at {
+                is_extension
             } else if at < other.asked {
-                is_in
+                is_prefix
             } else {
-                has_all || is_in
+                is_extension || is_prefix
             };
             if !follows {
                 return broken(format!(
-                    "the readings at {:?} and {at:?} do not follow each other: {:?} and {ledgers:?}",
+                    "the reads at {:?} and {at:?} are not ordered: {:?} and {ledgers:?}",
                     other.at, other.ledgers
                 ));
             }

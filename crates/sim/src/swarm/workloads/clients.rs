@@ -19,7 +19,7 @@ use super::strings::StringWorkload;
 use crate::history::{Operation, Outcome, Request};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
-use crate::store_cluster::{Answered, Call, ClientId, Ended};
+use crate::store_cluster::{Call, ClientId, CompletedCall, CompletedRequest};
 use crate::swarm::{Alarm, Swarm};
 
 /// A RESP or native client.
@@ -82,17 +82,17 @@ impl Swarm {
         let (connections, sessions) = self.plan.clients;
         let nodes = self.cluster.node_ids();
         let mut random = Random::new(self.plan.seed);
-        for at in 0..connections + sessions {
+        for index in 0..connections + sessions {
             let mut random = random.fork();
-            let node = nodes[at % nodes.len()];
+            let node = nodes[index % nodes.len()];
             let reads = random.chance(self.plan.reading.0);
-            let kind = if at < connections {
+            let kind = if index < connections {
                 Kind::Connection(self.cluster.client(node))
             } else {
                 let id = Session {
                     incarnation: Incarnation(random.number()),
                     boot: 0,
-                    connection: at as u64,
+                    connection: index as u64,
                 };
                 let give_up = Instant(0);
                 Kind::Session(SessionState { id, next: 1, give_up, ask: None, ticket: 0 })
@@ -106,7 +106,7 @@ impl Swarm {
                 burst: 1,
                 reads,
             });
-            self.think(at);
+            self.think(index);
         }
     }
 
@@ -120,19 +120,19 @@ impl Swarm {
 
     /// Starts a burst on most idle clients, so that requests coincide with a fault.
     pub(crate) fn wake_clients(&mut self) {
-        for at in 0..self.clients.len() {
-            let client = &mut self.clients[at];
+        for index in 0..self.clients.len() {
+            let client = &mut self.clients[index];
             if client.in_flight.is_none() && client.random.chance(600) {
-                let most = if client.reads { BURST_MAX * 4 } else { BURST_MAX };
-                client.burst = client.random.between(2, most);
-                self.think(at);
+                let max = if client.reads { BURST_MAX * 4 } else { BURST_MAX };
+                client.burst = client.random.between(2, max);
+                self.think(index);
             }
         }
     }
 
     /// Schedules a client's next call.
-    fn think(&mut self, at: usize) {
-        let client = &mut self.clients[at];
+    fn think(&mut self, index: usize) {
+        let client = &mut self.clients[index];
         client.burst = client.burst.saturating_sub(1);
         let (low, high) = if client.burst == 0 {
             client.burst = client.random.between(2, BURST_MAX);
@@ -143,12 +143,12 @@ impl Swarm {
         let wait = client.random.time(low, high);
         client.generation += 1;
         let generation = client.generation;
-        self.set(self.cluster.now() + wait, Alarm::Client(at, generation));
+        self.set(self.cluster.now() + wait, Alarm::Client(index, generation));
     }
 
     /// Handles a client's timer: sends its next call, or times out the current one.
-    pub(crate) fn client_alarm(&mut self, at: usize, generation: u64) -> Checked {
-        let client = &mut self.clients[at];
+    pub(crate) fn client_alarm(&mut self, index: usize, generation: u64) -> Checked {
+        let client = &mut self.clients[index];
         if client.generation != generation {
             return Ok(());
         }
@@ -156,23 +156,23 @@ impl Swarm {
             if !self.is_serving {
                 return Ok(());
             }
-            self.call(at);
+            self.call(index);
             return Ok(());
         }
         match &client.kind {
             Kind::Connection(id) => {
                 let id = *id;
-                let node = self.elsewhere(at);
+                let node = self.elsewhere(index);
                 self.cluster.turn_to(id, node);
                 Ok(())
             }
-            Kind::Session(_) => self.session_again(at),
+            Kind::Session(_) => self.session_again(index),
         }
     }
 
-    fn call(&mut self, at: usize) {
+    fn call(&mut self, index: usize) {
         let now = self.cluster.now();
-        let client = &mut self.clients[at];
+        let client = &mut self.clients[index];
         let is_read = client.reads && client.random.chance(self.plan.reading.1);
         match &mut client.kind {
             Kind::Connection(id) => {
@@ -187,14 +187,14 @@ impl Swarm {
                     client.in_flight = Some(PendingCall { requests, extra, at: now });
                     let wait = client.random.time(TIMEOUT.0, TIMEOUT.1);
                     client.generation += 1;
-                    let alarm = Alarm::Client(at, client.generation);
+                    let alarm = Alarm::Client(index, client.generation);
                     self.set(now + wait, alarm);
                 } else {
                     // The node is down, so try another.
-                    let node = self.elsewhere(at);
+                    let node = self.elsewhere(index);
                     self.cluster.turn_to(id, node);
-                    self.clients[at].burst += 1;
-                    self.think(at);
+                    self.clients[index].burst += 1;
+                    self.think(index);
                 }
             }
             Kind::Session(session) => {
@@ -228,14 +228,14 @@ impl Swarm {
                 session.ask = Some(ask);
                 let requests = vec![Request::Command(command)];
                 client.in_flight = Some(PendingCall { requests, extra: 0, at: now });
-                self.session_sends(at);
+                self.session_sends(index);
             }
         }
     }
 
     /// Sends a native client's request to its current node.
-    fn session_sends(&mut self, at: usize) {
-        let client = &mut self.clients[at];
+    fn session_sends(&mut self, index: usize) {
+        let client = &mut self.clients[index];
         let Kind::Session(session) = &mut client.kind else { return };
         let ask = match &session.ask {
             Some(NativeRequest::Write(write)) => Some(Ask::Write(write.clone())),
@@ -249,64 +249,64 @@ impl Swarm {
         let ticket = self.cluster.ask_of(self.cluster.target_of(&ask), client.node, ask);
         session.ticket = ticket.unwrap_or(0);
         client.generation += 1;
-        let alarm = Alarm::Client(at, client.generation);
+        let alarm = Alarm::Client(index, client.generation);
         let wait = if ticket.is_some() { SESSION_TRY } else { SESSION_TRY / 16 };
         if ticket.is_none() {
-            self.elsewhere(at);
+            self.elsewhere(index);
         }
         self.set(self.cluster.now() + wait, alarm);
     }
 
     /// Retries a native client's request at a random node, or gives up at its deadline.
-    fn session_again(&mut self, at: usize) -> Checked {
-        let node = self.elsewhere(at);
+    fn session_again(&mut self, index: usize) -> Checked {
+        let node = self.elsewhere(index);
         let now = self.cluster.now();
-        let client = &mut self.clients[at];
+        let client = &mut self.clients[index];
         let Kind::Session(session) = &mut client.kind else { return Ok(()) };
         self.cluster.give_up(session.ticket);
         if now >= session.give_up {
-            return self.session_ends(at, None);
+            return self.session_ends(index, None);
         }
         client.node = node;
-        self.session_sends(at);
+        self.session_sends(index);
         Ok(())
     }
 
-    fn session_ends(&mut self, at: usize, reply: Option<Reply>) -> Checked {
+    fn session_ends(&mut self, index: usize, reply: Option<Reply>) -> Checked {
         let now = self.cluster.now();
-        let client = &mut self.clients[at];
+        let client = &mut self.clients[index];
         let Kind::Session(session) = &mut client.kind else { return Ok(()) };
         session.ask = None;
         let Some(PendingCall { requests, at: call, .. }) = client.in_flight.take() else {
             return Ok(());
         };
         for request in requests {
-            self.record(at, request, call, reply.clone(), now)?;
+            self.record(index, request, call, reply.clone(), now)?;
         }
-        self.think(at);
+        self.think(index);
         Ok(())
     }
 
     /// Handles the response to a native client's request.
-    pub(crate) fn on_session_reply(&mut self, answered: Answered) -> Checked {
-        let waits = |client: &Client| match &client.kind {
+    pub(crate) fn on_session_reply(&mut self, response: CompletedRequest) -> Checked {
+        let matches = |client: &Client| match &client.kind {
             Kind::Session(session) => {
-                client.in_flight.is_some() && session.ticket == answered.ticket
+                client.in_flight.is_some() && session.ticket == response.ticket
             }
             Kind::Connection(_) => false,
         };
-        let Some(at) = self.clients.iter().position(waits) else { return Ok(()) };
-        match answered.answer {
-            Some(Answer::Reply(reply)) => self.session_ends(at, Some(to_resp(reply))),
+        let Some(index) = self.clients.iter().position(matches) else { return Ok(()) };
+        match response.answer {
+            Some(Answer::Reply(reply)) => self.session_ends(index, Some(to_resp(reply))),
             Some(Answer::Failed(failure @ (Failure::NumberReused | Failure::TooLarge))) => {
-                let seen = format!("client {at} is told {failure:?}");
-                Err(Violation::new("Exactly once", seen))
+                let message = format!("client {index} receives {failure:?}");
+                Err(Violation::new("Exactly once", message))
             }
             // A retry with the same request id will reveal the outcome.
             Some(Answer::Failed(_)) | None => {
-                let client = &mut self.clients[at];
+                let client = &mut self.clients[index];
                 client.generation += 1;
-                let alarm = Alarm::Client(at, client.generation);
+                let alarm = Alarm::Client(index, client.generation);
                 let wait = client.random.time(THINK.0, THINK.1 * 2);
                 self.set(self.cluster.now() + wait, alarm);
                 Ok(())
@@ -315,20 +315,20 @@ impl Swarm {
     }
 
     /// Handles a RESP client's completed call, and records each of its requests.
-    pub(crate) fn on_connection_reply(&mut self, ended: Ended) -> Checked {
-        let is_it =
-            |client: &Client| matches!(client.kind, Kind::Connection(id) if id == ended.client);
-        let Some(at) = self.clients.iter().position(is_it) else { return Ok(()) };
-        let client = &mut self.clients[at];
+    pub(crate) fn on_connection_reply(&mut self, completed: CompletedCall) -> Checked {
+        let matches =
+            |client: &Client| matches!(client.kind, Kind::Connection(id) if id == completed.client);
+        let Some(index) = self.clients.iter().position(matches) else { return Ok(()) };
+        let client = &mut self.clients[index];
         let Some(PendingCall { requests, extra, at: call }) = client.in_flight.take() else {
             return Ok(());
         };
-        self.strings.keeps_order(&requests, &ended.replies)?;
+        self.strings.keeps_order(&requests, &completed.replies)?;
         let last = requests.len() - 1;
         let (mut is_watched, mut read) = (false, None);
-        for (place, request) in requests.into_iter().enumerate() {
-            let place = if place == last { place + extra } else { place };
-            let reply = ended.replies.get(place).cloned();
+        for (position, request) in requests.into_iter().enumerate() {
+            let position = if position == last { position + extra } else { position };
+            let reply = completed.replies.get(position).cloned();
             if is_watch(&request) {
                 is_watched = matches!(&reply, Some(Reply::Simple(ok)) if *ok == "OK");
                 continue;
@@ -340,17 +340,17 @@ impl Swarm {
             if std::mem::take(&mut is_watched) {
                 read = reply.clone().map(|value| (request.clone(), value));
             }
-            let time = ended.times.get(place).copied().unwrap_or(ended.at);
-            let call = ended.sent.get(place).map_or(call, |sent| call.max(*sent));
-            self.record(at, request, call, reply, time)?;
+            let time = completed.times.get(position).copied().unwrap_or(completed.at);
+            let call = completed.sent.get(position).map_or(call, |sent| call.max(*sent));
+            self.record(index, request, call, reply, time)?;
         }
-        if !ended.whole {
-            let node = self.elsewhere(at);
-            if let Kind::Connection(id) = self.clients[at].kind {
+        if !completed.whole {
+            let node = self.elsewhere(index);
+            if let Kind::Connection(id) = self.clients[index].kind {
                 self.cluster.turn_to(id, node);
             }
         }
-        self.think(at);
+        self.think(index);
         Ok(())
     }
 
@@ -376,9 +376,9 @@ impl Swarm {
     }
 
     /// Points a client at a random node, which may be down.
-    fn elsewhere(&mut self, at: usize) -> NodeId {
+    fn elsewhere(&mut self, index: usize) -> NodeId {
         let nodes = self.cluster.node_ids();
-        let client = &mut self.clients[at];
+        let client = &mut self.clients[index];
         let node = client.random.pick(&nodes).copied().unwrap_or(client.node);
         client.node = node;
         node

@@ -3,5 +3,5 @@
 pub(crate) mod bank;
 pub(crate) mod clients;
 pub(crate) mod collections;
-pub(crate) mod strings;
 pub(crate) mod queues;
+pub(crate) mod strings;

@@ -16,7 +16,7 @@ use kontiki_types::{Instant, NodeId};
 
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
-use crate::store_cluster::{Call, ClientId, Ended};
+use crate::store_cluster::{Call, ClientId, CompletedCall};
 use crate::swarm::{Alarm, Swarm};
 
 /// The number of queues. Each shares its slot with other workloads' keys.
@@ -81,19 +81,19 @@ fn name(queue: u64) -> String {
     format!("{{r{queue}}}jobs")
 }
 
-fn broken(seen: String) -> Checked {
-    Err(Violation::new("Every job is taken once", seen))
+fn broken(message: String) -> Checked {
+    Err(Violation::new("Every job is delivered once", message))
 }
 
 impl Swarm {
     pub(crate) fn make_workers(&mut self) {
-        let (givers, takers) = self.plan.workers;
+        let (producers, consumers) = self.plan.workers;
         let nodes = self.cluster.node_ids();
         let mut random = Random::new(self.plan.seed ^ 0x70b5);
-        for at in 0..givers + takers {
+        for index in 0..producers + consumers {
             let random = random.fork();
-            let client = self.cluster.client(nodes[at % nodes.len()]);
-            let (puts, in_flight) = (at < givers, None);
+            let client = self.cluster.client(nodes[index % nodes.len()]);
+            let (puts, in_flight) = (index < producers, None);
             self.queues.clients.push(QueueClient {
                 client,
                 random,
@@ -101,7 +101,7 @@ impl Swarm {
                 generation: 0,
                 in_flight,
             });
-            self.work_soon(at);
+            self.work_soon(index);
         }
     }
 
@@ -114,66 +114,66 @@ impl Swarm {
         self.queues.calm_since = Some(self.cluster.now());
     }
 
-    fn work_soon(&mut self, at: usize) {
-        let queue_client = &mut self.queues.clients[at];
+    fn work_soon(&mut self, index: usize) {
+        let queue_client = &mut self.queues.clients[index];
         let wait = queue_client.random.time(THINK.0, THINK.1);
         queue_client.generation += 1;
         let generation = queue_client.generation;
-        self.set(self.cluster.now() + wait, Alarm::Worker(at, generation));
+        self.set(self.cluster.now() + wait, Alarm::Worker(index, generation));
     }
 
     /// Handles a client's timer: sends its next call, or times out the current one.
-    pub(crate) fn worker_alarm(&mut self, at: usize, generation: u64) {
-        let queue_client = &mut self.queues.clients[at];
+    pub(crate) fn worker_alarm(&mut self, index: usize, generation: u64) {
+        let queue_client = &mut self.queues.clients[index];
         if queue_client.generation != generation {
             return;
         }
         if queue_client.in_flight.is_some() {
             let client = queue_client.client;
-            let node = self.another_node(at);
+            let node = self.another_node(index);
             return self.cluster.turn_to(client, node);
         }
         if !self.is_serving {
             return;
         }
-        let (call, doing, reply_timeout) =
-            if queue_client.puts { self.puts(at) } else { self.takes(at) };
-        let client = self.queues.clients[at].client;
+        let (call, pending, reply_timeout) =
+            if queue_client.puts { self.puts(index) } else { self.takes(index) };
+        let client = self.queues.clients[index].client;
         if !self.cluster.call(client, &call) {
-            let node = self.another_node(at);
+            let node = self.another_node(index);
             self.cluster.turn_to(client, node);
-            return self.work_soon(at);
+            return self.work_soon(index);
         }
-        let queue_client = &mut self.queues.clients[at];
-        queue_client.in_flight = Some(doing);
+        let queue_client = &mut self.queues.clients[index];
+        queue_client.in_flight = Some(pending);
         queue_client.generation += 1;
         let generation = queue_client.generation;
-        self.set(self.cluster.now() + reply_timeout, Alarm::Worker(at, generation));
+        self.set(self.cluster.now() + reply_timeout, Alarm::Worker(index, generation));
     }
 
-    fn another_node(&mut self, at: usize) -> NodeId {
+    fn another_node(&mut self, index: usize) -> NodeId {
         let nodes = self.cluster.node_ids();
-        let random = &mut self.queues.clients[at].random;
+        let random = &mut self.queues.clients[index].random;
         random.pick(&nodes).copied().unwrap_or(nodes[0])
     }
 
-    fn puts(&mut self, at: usize) -> (Call, QueueCall, Duration) {
+    fn puts(&mut self, index: usize) -> (Call, QueueCall, Duration) {
         let Queues { clients, jobs, .. } = &mut self.queues;
-        let random = &mut clients[at].random;
+        let random = &mut clients[index].random;
         let queue = random.below(QUEUES);
         let first = jobs.len() as u64;
-        let new: Vec<u64> = (first..=first + random.below(3)).collect();
-        jobs.extend(new.iter().map(|&job| (job, Job { queue, put: None, taken: None })));
-        let names: Vec<String> = new.iter().map(u64::to_string).collect();
+        let job_ids: Vec<u64> = (first..=first + random.below(3)).collect();
+        jobs.extend(job_ids.iter().map(|&job| (job, Job { queue, put: None, taken: None })));
+        let names: Vec<String> = job_ids.iter().map(u64::to_string).collect();
         let name = name(queue);
         let command = if random.chance(500) { "LPUSH" } else { "RPUSH" };
         let mut words = vec![command, &name];
         words.extend(names.iter().map(String::as_str));
-        (Call::new(&words), QueueCall::Put(new), REPLY_TIMEOUT)
+        (Call::new(&words), QueueCall::Put(job_ids), REPLY_TIMEOUT)
     }
 
-    fn takes(&mut self, at: usize) -> (Call, QueueCall, Duration) {
-        let random = &mut self.queues.clients[at].random;
+    fn takes(&mut self, index: usize) -> (Call, QueueCall, Duration) {
+        let random = &mut self.queues.clients[index].random;
         let mut queues: Vec<u64> = (0..QUEUES).filter(|_| random.chance(500)).collect();
         if queues.is_empty() {
             queues.push(random.below(QUEUES));
@@ -183,7 +183,7 @@ impl Swarm {
         let timeout = random.time(TIMEOUT.0, TIMEOUT.1);
         let seconds = format!("{}", timeout.as_secs_f64());
         let count = queues.len().to_string();
-        let (words, most) = match random.below(3) {
+        let (words, count_max) = match random.below(3) {
             0 => (["BLPOP"].into_iter().chain(names).chain([&seconds[..]]).collect::<Vec<_>>(), 1),
             1 => (["BRPOP"].into_iter().chain(names).chain([&seconds[..]]).collect(), 1),
             _ => {
@@ -191,64 +191,76 @@ impl Swarm {
                 (front.chain(names).chain(["LEFT", "COUNT", "2"]).collect(), 2)
             }
         };
-        (Call::new(&words), QueueCall::Take(queues, most), timeout + REPLY_TIMEOUT)
+        (Call::new(&words), QueueCall::Take(queues, count_max), timeout + REPLY_TIMEOUT)
     }
 
     /// Handles a completed call. Returns the call if it belongs to another workload.
-    pub(crate) fn on_queue_reply(&mut self, ended: Ended) -> Result<Option<Ended>, Violation> {
-        let is_it = |queue_client: &QueueClient| queue_client.client == ended.client;
-        let Some(at) = self.queues.clients.iter().position(is_it) else { return Ok(Some(ended)) };
-        match self.queues.clients[at].in_flight.take() {
-            Some(QueueCall::Put(new)) => self.has_put(&new, &ended),
-            Some(QueueCall::Take(queues, most)) => self.has_taken(queues, most, &ended)?,
+    pub(crate) fn on_queue_reply(
+        &mut self,
+        completed: CompletedCall,
+    ) -> Result<Option<CompletedCall>, Violation> {
+        let matches = |queue_client: &QueueClient| queue_client.client == completed.client;
+        let Some(index) = self.queues.clients.iter().position(matches) else {
+            return Ok(Some(completed));
+        };
+        match self.queues.clients[index].in_flight.take() {
+            Some(QueueCall::Put(job_ids)) => self.has_put(&job_ids, &completed),
+            Some(QueueCall::Take(queues, count_max)) => {
+                self.has_taken(queues, count_max, &completed)?
+            }
             None => {}
         }
-        if !ended.whole {
-            let node = self.another_node(at);
-            self.cluster.turn_to(ended.client, node);
+        if !completed.whole {
+            let node = self.another_node(index);
+            self.cluster.turn_to(completed.client, node);
         }
-        self.work_soon(at);
+        self.work_soon(index);
         Ok(None)
     }
 
-    fn has_put(&mut self, new: &[u64], ended: &Ended) {
-        if let Some(Reply::Integer(_)) = ended.reply() {
-            for job in new {
+    fn has_put(&mut self, job_ids: &[u64], completed: &CompletedCall) {
+        if let Some(Reply::Integer(_)) = completed.reply() {
+            for job in job_ids {
                 if let Some(job) = self.queues.jobs.get_mut(job) {
-                    job.put = Some(ended.at);
+                    job.put = Some(completed.at);
                 }
             }
         }
     }
 
-    fn has_taken(&mut self, queues: Vec<u64>, most: usize, ended: &Ended) -> Checked {
-        let (asked, at) = (ended.asked, ended.at);
-        match ended.reply() {
-            Some(Reply::Null) => self.queues.nothing.push(Wait { queues, asked, at }),
+    fn has_taken(
+        &mut self,
+        queues: Vec<u64>,
+        count_max: usize,
+        completed: &CompletedCall,
+    ) -> Checked {
+        let (sent_at, at) = (completed.asked, completed.at);
+        match completed.reply() {
+            Some(Reply::Null) => self.queues.nothing.push(Wait { queues, asked: sent_at, at }),
             Some(Reply::Array(parts)) => {
                 for job in parts.iter().skip(1).flat_map(jobs_in) {
-                    self.job_taken(job, asked, at)?;
+                    self.job_taken(job, sent_at, at)?;
                 }
             }
-            _ if ended.is_unknown() => self.queues.lost_max += most,
+            _ if completed.is_unknown() => self.queues.lost_max += count_max,
             _ => {}
         }
         Ok(())
     }
 
-    fn job_taken(&mut self, name: u64, asked: Instant, at: Instant) -> Checked {
+    fn job_taken(&mut self, name: u64, sent_at: Instant, at: Instant) -> Checked {
         let calm_since = self.queues.calm_since;
         let Some(job) = self.queues.jobs.get_mut(&name) else {
-            return broken(format!("job {name} is taken, and nobody has put it"));
+            return broken(format!("job {name} is popped, but was never pushed"));
         };
-        if job.taken.replace(asked).is_some() {
-            return broken(format!("job {name} is taken twice"));
+        if job.taken.replace(sent_at).is_some() {
+            return broken(format!("job {name} is popped twice"));
         }
-        let there_since = job.put.map(|put| put.max(asked));
-        match there_since.filter(|since| calm_since.is_some_and(|calm| *since >= calm)) {
+        let available_since = job.put.map(|put| put.max(sent_at));
+        match available_since.filter(|since| calm_since.is_some_and(|calm| *since >= calm)) {
             Some(since) if at.since(since) > WAITS_MAX => Err(Violation::new(
                 "Liveness",
-                format!("a worker waits {:?} for job {name}, which is there", at.since(since)),
+                format!("a worker waits {:?} for queued job {name}", at.since(since)),
             )),
             _ => Ok(()),
         }
@@ -259,38 +271,38 @@ impl Swarm {
         if self.queues.clients.is_empty() {
             return Ok(());
         }
-        let mut left = BTreeSet::new();
+        let mut queued = BTreeSet::new();
         for queue in 0..QUEUES {
             let node = nodes[queue as usize % nodes.len()];
             let reply = self.ask_finally(node, &Call::new(&["LRANGE", &name(queue), "0", "-1"]))?;
             for job in jobs_in(&reply) {
-                if !left.insert(job) {
-                    return broken(format!("job {job} is there twice"));
+                if !queued.insert(job) {
+                    return broken(format!("job {job} is queued twice"));
                 }
             }
         }
         let Queues { jobs, nothing, lost_max, .. } = &self.queues;
-        if let Some(job) = left.iter().find(|job| jobs.get(job).is_none_or(|of| of.taken.is_some()))
+        if let Some(job) =
+            queued.iter().find(|job| jobs.get(job).is_none_or(|state| state.taken.is_some()))
         {
-            return broken(format!("job {job} is there though it was taken, or nobody has put it"));
+            return broken(format!("job {job} is queued, but was popped or never pushed"));
         }
         let is_lost = |(name, job): &(&u64, &Job)| {
-            job.put.is_some() && job.taken.is_none() && !left.contains(name)
+            job.put.is_some() && job.taken.is_none() && !queued.contains(name)
         };
         let lost: Vec<u64> = jobs.iter().filter(is_lost).map(|(name, _)| *name).collect();
         if lost.len() > *lost_max {
-            return broken(format!("jobs {lost:?} are lost, and only {lost_max} replies"));
+            return broken(format!("jobs {lost:?} are lost, but only {lost_max} replies were"));
         }
         // A pop must not time out if a job was queued for its whole duration.
-        for Wait { queues, asked, at } in nothing {
-            let was_there = |(name, job): &(&u64, &Job)| {
-                let stays = job.taken.is_some_and(|taken| taken > *at) || left.contains(name);
-                queues.contains(&job.queue) && job.put.is_some_and(|put| put < *asked) && stays
+        for Wait { queues, asked: sent_at, at } in nothing {
+            let was_available = |(name, job): &(&u64, &Job)| {
+                let stays = job.taken.is_some_and(|taken| taken > *at) || queued.contains(name);
+                queues.contains(&job.queue) && job.put.is_some_and(|put| put < *sent_at) && stays
             };
-            if let Some((job, _)) = jobs.iter().find(was_there) {
-                let seen =
-                    format!("a worker hears at {at:?} that there is nothing, and job {job} is");
-                return Err(Violation::new("Linearizability", seen));
+            if let Some((job, _)) = jobs.iter().find(was_available) {
+                let message = format!("a pop times out at {at:?} although job {job} is queued");
+                return Err(Violation::new("Linearizability", message));
             }
         }
         Ok(())

@@ -54,7 +54,7 @@ fn words(words: &[&str]) -> Vec<Bytes> {
 impl StringWorkload {
     /// Returns all keys, for the final reads.
     pub(crate) fn keys() -> Vec<String> {
-        let registers = (0..REGISTERS).flat_map(|at| [register(at, 0), register(at, 1)]);
+        let registers = (0..REGISTERS).flat_map(|index| [register(index, 0), register(index, 1)]);
         let others = (0..COUNTERS).map(counter).chain((0..LISTS).map(list));
         registers.chain(others).chain((0..EXPIRING).map(expiring)).collect()
     }
@@ -85,8 +85,8 @@ impl StringWorkload {
                 (requests, extra)
             }
             2 => {
-                let most = if random.chance(200) { 16 } else { 4 };
-                let count = random.between(2, most);
+                let max = if random.chance(200) { 16 } else { 4 };
+                let count = random.between(2, max);
                 let commands = (0..count).map(|_| Request::Command(self.next_command(random)));
                 (commands.collect(), 0)
             }
@@ -157,8 +157,8 @@ impl StringWorkload {
             0 | 1 => {
                 // The long TTLs usually outlast the run, so these keys expire only if time is
                 // wrong.
-                let most = if random.chance(500) { 4000 } else { 2_000_000 };
-                let millis = random.between(50, most).to_string();
+                let max = if random.chance(500) { 4000 } else { 2_000_000 };
+                let millis = random.between(50, max).to_string();
                 words(&["SET", &key, &self.value(), "PX", &millis])
             }
             2 => words(&["SET", &key, &self.value()]),
@@ -172,11 +172,11 @@ impl StringWorkload {
             0 => {
                 let family = random.below(REGISTERS);
                 let value = self.value();
-                let (one, two) = (register(family, 0), register(family, 1));
+                let (first, second) = (register(family, 0), register(family, 1));
                 vec![
-                    words(&["SET", &one, &value]),
-                    words(&["GET", &two]),
-                    words(&["SET", &two, &value]),
+                    words(&["SET", &first, &value]),
+                    words(&["GET", &second]),
+                    words(&["SET", &second, &value]),
                 ]
             }
             1 => {
@@ -224,24 +224,24 @@ impl StringWorkload {
     /// The reply is invalid.
     pub(crate) fn record(&mut self, request: &Request, outcome: &Outcome) -> Checked {
         let commands = request.commands();
-        for (at, command) in commands.iter().enumerate() {
+        for (index, command) in commands.iter().enumerate() {
             let reply = match (request, outcome) {
                 (Request::Transaction(_), Outcome::Known { reply: Reply::Array(replies), .. }) => {
-                    replies.get(at)
+                    replies.get(index)
                 }
                 (_, Outcome::Known { reply, .. }) => Some(reply),
                 _ => None,
             };
-            let fate = match outcome {
+            let status = match outcome {
                 Outcome::Known { .. } => WriteOutcome::Acknowledged,
                 Outcome::Refused { .. } => WriteOutcome::Refused,
                 Outcome::Unknown => WriteOutcome::Unknown,
             };
             match &command[0][..] {
-                b"INCR" => self.raised(&command[1], fate, reply)?,
+                b"INCR" => self.raised(&command[1], status, reply)?,
                 b"APPEND" => {
                     let tokens = self.lists.entry(command[1].clone()).or_default();
-                    tokens.insert(command[2].clone(), fate);
+                    tokens.insert(command[2].clone(), status);
                 }
                 _ => {}
             }
@@ -261,22 +261,26 @@ impl StringWorkload {
             }
             _ => None,
         };
-        for (place, request) in requests.iter().enumerate() {
+        for (position, request) in requests.iter().enumerate() {
             let Request::Command(command) = request else { continue };
-            let value = match replies.get(place) {
+            let value = match replies.get(position) {
                 Some(Reply::Bulk(value)) if command[0] == "GET" => value,
                 _ => continue,
             };
-            let has =
-                |token: &Bytes| value.split_inclusive(|&byte| byte == b';').any(|one| one == token);
+            let has = |token: &Bytes| {
+                value.split_inclusive(|&byte| byte == b';').any(|part| part == token)
+            };
             for (other, request) in requests.iter().enumerate() {
                 let Some(token) = appended(request, &command[1]) else { continue };
-                let is_there = matches!(replies.get(other), Some(Reply::Integer(_)));
-                if other > place && has(&token) || other < place && is_there && !has(&token) {
+                let is_acknowledged = matches!(replies.get(other), Some(Reply::Integer(_)));
+                if other > position && has(&token)
+                    || other < position && is_acknowledged && !has(&token)
+                {
                     return Err(Violation::new(
                         "Commands of a connection keep their order",
                         format!(
-                            "command {place} reads {value:?}, and command {other} appends {token:?}"
+                            "command {position} reads {value:?}, and command {other} appends \
+                             {token:?}"
                         ),
                     ));
                 }
@@ -285,19 +289,19 @@ impl StringWorkload {
         Ok(())
     }
 
-    fn raised(&mut self, key: &Bytes, fate: WriteOutcome, reply: Option<&Reply>) -> Checked {
+    fn raised(&mut self, key: &Bytes, status: WriteOutcome, reply: Option<&Reply>) -> Checked {
         let counter = self.counters.entry(key.clone()).or_default();
-        match (fate, reply) {
+        match (status, reply) {
             (WriteOutcome::Unknown, _) => counter.unknown += 1,
             (WriteOutcome::Refused, _) => {}
             (WriteOutcome::Acknowledged, Some(&Reply::Integer(value))) => {
                 counter.acknowledged += 1;
                 if !counter.answered.insert(value) {
-                    return twice(format!("{key:?} was raised to {value} twice"));
+                    return twice(format!("{key:?} was incremented to {value} twice"));
                 }
             }
             (WriteOutcome::Acknowledged, other) => {
-                return twice(format!("INCR {key:?} is answered by {other:?}"));
+                return twice(format!("INCR {key:?} returns {other:?}"));
             }
         }
         Ok(())
@@ -339,14 +343,14 @@ impl StringWorkload {
         value: &Bytes,
         tokens: &BTreeMap<Bytes, WriteOutcome>,
     ) -> Checked {
-        let mut seen = BTreeSet::new();
+        let mut present = BTreeSet::new();
         for token in value.split_inclusive(|&byte| byte == b';') {
             let token = Bytes::copy_from_slice(token);
-            if tokens.get(&token).is_none_or(|fate| *fate == WriteOutcome::Refused) {
+            if tokens.get(&token).is_none_or(|status| *status == WriteOutcome::Refused) {
                 return twice(format!("{key} has {token:?}, which was refused or never sent"));
             }
             if let Some(first) = self.pairs.get(&token)
-                && !seen.contains(first)
+                && !present.contains(first)
                 && tokens.get(first) != Some(&WriteOutcome::Refused)
             {
                 return Err(Violation::new(
@@ -354,13 +358,13 @@ impl StringWorkload {
                     format!("{key} has {token:?} and not {first:?} before it"),
                 ));
             }
-            if !seen.insert(token.clone()) {
+            if !present.insert(token.clone()) {
                 return twice(format!("{key} has {token:?} twice"));
             }
         }
-        let missing = tokens
-            .iter()
-            .find(|(token, fate)| **fate == WriteOutcome::Acknowledged && !seen.contains(*token));
+        let missing = tokens.iter().find(|(token, status)| {
+            **status == WriteOutcome::Acknowledged && !present.contains(*token)
+        });
         match missing {
             Some((token, _)) => lost(format!("{key} lacks {token:?}, which was acknowledged")),
             None => Ok(()),
@@ -368,16 +372,16 @@ impl StringWorkload {
     }
 }
 
-fn lost(seen: String) -> Checked {
-    Err(Violation::new("What was acknowledged is kept", seen))
+fn lost(message: String) -> Checked {
+    Err(Violation::new("Acknowledged writes survive", message))
 }
 
-fn twice(seen: String) -> Checked {
-    Err(Violation::new("Each write takes effect once", seen))
+fn twice(message: String) -> Checked {
+    Err(Violation::new("Each write takes effect once", message))
 }
 
-fn register(family: u64, at: u64) -> String {
-    format!("{{r{family}}}{at}")
+fn register(family: u64, index: u64) -> String {
+    format!("{{r{family}}}{index}")
 }
 
 fn counter(family: u64) -> String {

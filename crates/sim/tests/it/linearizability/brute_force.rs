@@ -64,26 +64,26 @@ fn run_all(store: &mut Store, request: &Request) -> Reply {
 }
 
 /// Returns whether the remaining operations can be linearized, by trying all orders.
-fn has_order(left: &[&Operation], store: &Store) -> bool {
+fn has_order(remaining: &[&Operation], store: &Store) -> bool {
     let is_required = |operation: &&Operation| operation.returned().is_some();
-    if !left.iter().any(is_required) {
+    if !remaining.iter().any(is_required) {
         return true;
     }
-    let first_return = left.iter().filter_map(|operation| operation.returned()).min();
-    left.iter().enumerate().any(|(at, operation)| {
+    let first_return = remaining.iter().filter_map(|operation| operation.returned()).min();
+    remaining.iter().enumerate().any(|(index, operation)| {
         if Some(operation.call) > first_return {
             return false;
         }
-        let mut rest = left.to_vec();
-        rest.remove(at);
+        let mut rest = remaining.to_vec();
+        rest.remove(index);
         let mut store = store.clone();
         let reply = run_all(&mut store, &operation.request);
-        let fits = match &operation.outcome {
-            Outcome::Known { reply: seen, .. } => *seen == reply,
+        let matches = match &operation.outcome {
+            Outcome::Known { reply: recorded, .. } => *recorded == reply,
             Outcome::Unknown => true,
             Outcome::Refused { .. } => false,
         };
-        fits && has_order(&rest, &store)
+        matches && has_order(&rest, &store)
     })
 }
 
@@ -125,10 +125,10 @@ fn tiny(random: &mut Random) -> History {
     let mut history = History::default();
     for client in 0..operations {
         let request = request(random, mix);
-        let moment = 10 * client;
+        let point = 10 * client;
         let before = store.clone();
         let reply = run_all(&mut store, &request);
-        let (call, at) = (moment.saturating_sub(random.below(25)), moment + random.below(25));
+        let (call, at) = (point.saturating_sub(random.below(25)), point + random.below(25));
         let outcome = if random.chance(200) {
             if random.chance(500) {
                 store = before;
@@ -155,19 +155,18 @@ fn tiny(random: &mut Random) -> History {
 }
 
 #[test]
-fn tiny_histories_have_the_verdict_of_all_orders() {
+fn verdicts_match_brute_force() {
     let (mut good, mut bad) = (0, 0);
     for seed in 0..15_000 {
         let mut random = Random::new(seed);
         let history = tiny(&mut random);
         // A transaction with a nil reply had no effect.
-        let does_something = |operation: &&Operation| match (&operation.request, &operation.outcome)
-        {
+        let has_effect = |operation: &&Operation| match (&operation.request, &operation.outcome) {
             (Request::Transaction(_), Outcome::Known { reply, .. }) => *reply != Reply::Null,
             _ => true,
         };
-        let left: Vec<&Operation> = history.operations.iter().filter(does_something).collect();
-        let expected = has_order(&left, &Store::new());
+        let remaining: Vec<&Operation> = history.operations.iter().filter(has_effect).collect();
+        let expected = has_order(&remaining, &Store::new());
         let verdict = check(&history, &Budget::default());
         match &verdict {
             Verdict::Linearizable(_) if expected => good += 1,

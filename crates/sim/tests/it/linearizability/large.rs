@@ -33,22 +33,22 @@ fn recorded(mix: Mix, seed: u64, operations: usize, clients: usize, unknown: u64
         .map(|at| {
             let client = at % clients;
             let call = free[client] + random.below(100);
-            let moment = call + random.below(1000);
-            let returned = moment + random.below(1000);
+            let point = call + random.below(1000);
+            let returned = point + random.below(1000);
             free[client] = returned + 1;
-            (moment, call, returned, at)
+            (point, call, returned, at)
         })
         .collect();
     planned.sort_unstable();
-    for (moment, call, returned, at) in planned {
-        while let Some(entry) = late.first_entry().filter(|entry| entry.key().0 <= moment) {
+    for (point, call, returned, at) in planned {
+        while let Some(entry) = late.first_entry().filter(|entry| entry.key().0 <= point) {
             let words = entry.remove();
             answer(&mut value, &words);
         }
         let words = command(mix, &mut random, at);
         let outcome = if random.below(unknown) == 0 {
             if random.chance(500) {
-                late.insert((moment + random.below(5000), at), words.clone());
+                late.insert((point + random.below(5000), at), words.clone());
             }
             Outcome::Unknown
         } else {
@@ -69,17 +69,17 @@ fn recorded(mix: Mix, seed: u64, operations: usize, clients: usize, unknown: u64
     history
 }
 
-fn command(mix: Mix, random: &mut Random, at: usize) -> Vec<String> {
+fn command(mix: Mix, random: &mut Random, index: usize) -> Vec<String> {
     let line = match (mix, random.below(10)) {
         (_, 0..4) => "GET k".to_owned(),
-        (Mix::Register, _) => format!("SET k {at}"),
+        (Mix::Register, _) => format!("SET k {index}"),
         (Mix::Counter, _) => "INCR k".to_owned(),
-        (Mix::Log, _) => format!("APPEND k <{at}>"),
-        (Mix::Everything, 4) => format!("SET k {at}"),
+        (Mix::Log, _) => format!("APPEND k <{index}>"),
+        (Mix::Everything, 4) => format!("SET k {index}"),
         (Mix::Everything, 5) => "INCR k".to_owned(),
-        (Mix::Everything, 6) => format!("APPEND k {}", at % 7),
+        (Mix::Everything, 6) => format!("APPEND k {}", index % 7),
         (Mix::Everything, 7) => "GETDEL k".to_owned(),
-        (Mix::Everything, 8) => format!("SET k {at} NX"),
+        (Mix::Everything, 8) => format!("SET k {index} NX"),
         (Mix::Everything, _) => "STRLEN k".to_owned(),
     };
     line.split(' ').map(str::to_owned).collect()
@@ -136,7 +136,7 @@ fn five_thousand_operations_on_one_key() {
 
 /// Replaces the last reply with a much older one.
 #[test]
-fn a_wrong_answer_behind_two_thousand_operations() {
+fn finds_stale_read_in_long_history() {
     for mix in [Mix::Register, Mix::Counter, Mix::Log] {
         for seed in 1..=2 {
             let mut history = recorded(mix, seed, 2_000, 8, 100);
@@ -146,12 +146,12 @@ fn a_wrong_answer_behind_two_thousand_operations() {
             let early = history.operations.iter().filter(reads).nth(200).expect("a read").clone();
             let at = early.returned().expect("a return");
             let last = history.operations.last_mut().expect("the last");
-            let Outcome::Known { at: then, .. } = last.outcome else { panic!("an answer") };
+            let Outcome::Known { at: last_at, .. } = last.outcome else { panic!("an answer") };
             last.outcome = match early.outcome {
-                Outcome::Known { reply, .. } => Outcome::Known { reply, at: then },
+                Outcome::Known { reply, .. } => Outcome::Known { reply, at: last_at },
                 other => other,
             };
-            assert!(then > at + 10_000);
+            assert!(last_at > at + 10_000);
             match judged(&history, 5_000_000) {
                 Verdict::Violation(violation) => {
                     assert_eq!(violation.stuck, [2_000], "{violation}");
@@ -166,9 +166,10 @@ fn a_wrong_answer_behind_two_thousand_operations() {
 /// In both histories, placing `b` too early is a dead end, with many unknown writes left that
 /// cannot help.
 #[test]
-fn times_to_live_of_unknown_outcome_are_not_tried_in_all_their_orders() {
-    let unknown: String =
-        (0..30).map(|at| format!("{at}.. PEXPIRE k {}\n{at}.. PERSIST k\n", 2000 + at)).collect();
+fn unknown_ttl_writes_do_not_explode_search() {
+    let unknown: String = (0..30)
+        .map(|index| format!("{index}.. PEXPIRE k {}\n{index}.. PERSIST k\n", 2000 + index))
+        .collect();
     let read_later = "100..101 SET k a PX 9000 = OK
          110..120 SET k b PX 9000 = OK
          110..120 SET k c PX 9000 = OK

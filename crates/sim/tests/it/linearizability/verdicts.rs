@@ -19,7 +19,7 @@ fn bad(lines: &str) -> Violation {
 }
 
 #[test]
-fn one_after_the_other() {
+fn accepts_sequential_history() {
     good(
         "1..2 SET k a = OK
          3..4 GET k = a
@@ -29,7 +29,7 @@ fn one_after_the_other() {
 }
 
 #[test]
-fn bad_a_stale_read() {
+fn rejects_stale_read() {
     let violation = bad("1..2 SET k a = OK
                          3..4 SET k b = OK
                          5..6 GET k = a");
@@ -38,7 +38,7 @@ fn bad_a_stale_read() {
 }
 
 #[test]
-fn a_write_is_seen_before_it_returns() {
+fn accepts_read_of_pending_write() {
     good(
         "1..9 SET k a = OK
          2..3 GET k = nil
@@ -48,32 +48,32 @@ fn a_write_is_seen_before_it_returns() {
 }
 
 #[test]
-fn bad_a_value_comes_and_goes() {
+fn rejects_vanishing_value() {
     bad("1..9 SET k a = OK
          2..3 GET k = a
          4..5 GET k = nil");
 }
 
 #[test]
-fn bad_a_write_is_lost() {
+fn rejects_lost_write() {
     bad("1..2 SET k a = OK
          3..4 GET k = nil");
 }
 
 #[test]
-fn bad_a_value_from_nowhere() {
+fn rejects_unwritten_value() {
     bad("1..2 SET k a = OK
          3..4 GET k = b");
 }
 
 #[test]
-fn bad_a_value_from_the_future() {
+fn rejects_read_from_future() {
     bad("1..2 GET k = a
          3..4 SET k a = OK");
 }
 
 #[test]
-fn what_overlaps_may_come_in_any_order() {
+fn accepts_any_order_of_concurrent_writes() {
     good(
         "1..10 SET k a = OK
          1..10 SET k b = OK
@@ -83,7 +83,7 @@ fn what_overlaps_may_come_in_any_order() {
 }
 
 #[test]
-fn bad_but_in_one_order() {
+fn rejects_flipping_write_order() {
     bad("1..10 SET k a = OK
          1..10 SET k b = OK
          11..12 GET k = a
@@ -91,7 +91,7 @@ fn bad_but_in_one_order() {
 }
 
 #[test]
-fn bad_two_readers_see_two_orders() {
+fn rejects_readers_with_different_orders() {
     bad("1..20 SET k a = OK
          1..20 SET k b = OK
          2..4 GET k = a
@@ -100,7 +100,7 @@ fn bad_two_readers_see_two_orders() {
 }
 
 #[test]
-fn times_that_touch_may_overlap() {
+fn equal_timestamps_are_concurrent() {
     good(
         "1..5 SET k a = OK
          5..6 GET k = nil",
@@ -108,7 +108,7 @@ fn times_that_touch_may_overlap() {
 }
 
 #[test]
-fn an_unknown_write_takes_effect_late() {
+fn accepts_late_unknown_write() {
     good(
         "1..2 SET k a = OK
          3.. SET k b
@@ -118,7 +118,7 @@ fn an_unknown_write_takes_effect_late() {
 }
 
 #[test]
-fn an_unknown_write_never_takes_effect() {
+fn accepts_dropped_unknown_write() {
     good(
         "1..2 SET k a = OK
          3.. SET k b
@@ -128,7 +128,7 @@ fn an_unknown_write_never_takes_effect() {
 }
 
 #[test]
-fn bad_an_unknown_write_is_undone() {
+fn rejects_undone_unknown_write() {
     bad("1..2 SET k a = OK
          3.. SET k b
          5..6 GET k = b
@@ -136,20 +136,20 @@ fn bad_an_unknown_write_is_undone() {
 }
 
 #[test]
-fn bad_an_unknown_write_takes_effect_before_its_call() {
+fn rejects_unknown_write_before_call() {
     bad("1..2 GET k = b
          3.. SET k b");
 }
 
 #[test]
-fn bad_a_refused_write_takes_effect() {
+fn rejects_effect_of_refused_write() {
     bad("1..2 SET k a = OK
          3..4 SET k b = -TRYAGAIN too much is waiting
          5..6 GET k = b");
 }
 
 #[test]
-fn what_is_answered_with_unknown_may_take_effect() {
+fn unknown_error_may_take_effect() {
     good(
         "1..2 SET k a = -UNKNOWN no majority answered in time
          5..6 GET k = nil
@@ -158,7 +158,7 @@ fn what_is_answered_with_unknown_may_take_effect() {
 }
 
 #[test]
-fn a_counter_counts_each_once() {
+fn accepts_concurrent_increments() {
     good(
         "1..9 INCR n = :2
          1..9 INCR n = :1
@@ -168,20 +168,20 @@ fn a_counter_counts_each_once() {
 }
 
 #[test]
-fn bad_a_counter_answers_twice_the_same() {
+fn rejects_duplicate_counter_value() {
     bad("1..9 INCR n = :1
          1..9 INCR n = :1");
 }
 
 #[test]
-fn bad_a_retry_counts_twice() {
+fn rejects_double_increment() {
     bad("1..2 INCR n = :1
          3.. INCR n
          5..6 GET n = 3");
 }
 
 #[test]
-fn each_unknown_increment_counts_or_does_not() {
+fn unknown_increments_are_optional() {
     good(
         "1.. INCR n
          1.. INCR n
@@ -192,7 +192,7 @@ fn each_unknown_increment_counts_or_does_not() {
 }
 
 #[test]
-fn a_number_and_a_text() {
+fn accepts_increment_errors() {
     good(
         "1..2 SET n x = OK
          3..4 INCR n = -ERR value is not an integer or out of range
@@ -203,13 +203,13 @@ fn a_number_and_a_text() {
 }
 
 #[test]
-fn bad_an_error_without_a_reason() {
+fn rejects_spurious_error() {
     bad("1..2 SET n 5 = OK
          3..4 INCR n = -ERR value is not an integer or out of range");
 }
 
 #[test]
-fn appended_strings_tell_their_order() {
+fn accepts_concurrent_appends() {
     good(
         "1..9 APPEND s aa = :5
          1..9 APPEND s bbb = :3
@@ -221,7 +221,7 @@ fn appended_strings_tell_their_order() {
 }
 
 #[test]
-fn bad_an_appended_string_is_lost() {
+fn rejects_lost_append() {
     let violation = bad("1..2 APPEND s a = :1
                          3..4 APPEND s b = :2
                          5..6 GET s = b");
@@ -229,19 +229,19 @@ fn bad_an_appended_string_is_lost() {
 }
 
 #[test]
-fn bad_an_appended_string_is_there_twice() {
+fn rejects_duplicate_append() {
     bad("1.. APPEND s a
          3..4 GET s = aa");
 }
 
 #[test]
-fn bad_two_clients_both_win_a_lock() {
+fn rejects_two_lock_holders() {
     bad("1..9 SET lock a NX = OK
          1..9 SET lock b NX = OK");
 }
 
 #[test]
-fn a_lock_changes_hands() {
+fn accepts_lock_handover() {
     good(
         "1..9 SET lock a NX = OK
          1..9 SETNX lock b = :0
@@ -256,7 +256,7 @@ fn a_lock_changes_hands() {
 }
 
 #[test]
-fn a_transaction_has_one_moment() {
+fn accepts_atomic_transactions() {
     good(
         "1..9 INCR {a}n; APPEND {a}s x = [:1, :1]
          1..9 INCR {a}n; APPEND {a}s y; = [:2, :2]
@@ -267,21 +267,21 @@ fn a_transaction_has_one_moment() {
 }
 
 #[test]
-fn bad_a_transaction_is_seen_in_half() {
+fn rejects_partial_transaction() {
     let violation = bad("1..9 SET {a}x 1; SET {a}y 1 = [OK, OK]
                          2..3 MGET {a}x {a}y = [1, nil]");
     assert_eq!(violation.keys, ["{a}x", "{a}y"]);
 }
 
 #[test]
-fn bad_half_a_transaction_of_unknown_outcome() {
+fn rejects_partial_unknown_transaction() {
     bad("1.. SET {a}x 1; SET {a}y 1;
          2..3 GET {a}x = 1
          4..5 GET {a}y = nil");
 }
 
 #[test]
-fn keys_are_alone_unless_tied() {
+fn unrelated_keys_are_checked_separately() {
     let violation = bad("1..2 SET a 1 = OK
                          1..2 SET b 1 = OK
                          3..4 GET a = 1
@@ -290,7 +290,7 @@ fn keys_are_alone_unless_tied() {
 }
 
 #[test]
-fn a_key_expires_when_its_time_has_come() {
+fn accepts_timely_expiry() {
     good(
         "1..2 SET k a PX 100 = OK
          3..4 GET k = a
@@ -308,7 +308,7 @@ fn a_key_expires_when_its_time_has_come() {
 
 /// An unread `SET` must not be placed before a read that observes the key's expiry.
 #[test]
-fn that_a_key_is_gone_is_read_before_it_is_set_again() {
+fn accepts_expiry_before_overwrite() {
     good(
         "1..2 SET k a PX 2 = OK
          5..6 GET k = nil
@@ -318,20 +318,20 @@ fn that_a_key_is_gone_is_read_before_it_is_set_again() {
 }
 
 #[test]
-fn bad_a_key_expires_too_early() {
+fn rejects_early_expiry() {
     bad("1..2 SET k a PX 100 = OK
          3..4 GET k = nil");
 }
 
 #[test]
-fn bad_an_expired_key_comes_back() {
+fn rejects_resurrected_key() {
     bad("1..2 SET k a PX 100 = OK
          110..111 GET k = nil
          112..113 GET k = a");
 }
 
 #[test]
-fn a_key_that_does_not_expire_is_bad_only_by_a_given_bound() {
+fn late_expiry_needs_skew_bound() {
     let lines = history(
         "1..2 SET k a PX 100 = OK
          500..501 GET k = a",
@@ -347,14 +347,14 @@ fn a_key_that_does_not_expire_is_bad_only_by_a_given_bound() {
 }
 
 #[test]
-fn bad_an_answer_of_another_kind() {
+fn rejects_wrong_reply_type() {
     bad("1..2 GET k = :1");
     bad("1..2 DEL k = nil");
     bad("1..2 SET k a; GET k = [OK]");
 }
 
 #[test]
-fn a_budget_that_is_used_up_is_no_verdict() {
+fn exhausted_budget_is_inconclusive() {
     let lines = history(
         "1..9 SET k a = OK
          1..9 SET k b = OK
@@ -370,7 +370,7 @@ fn a_budget_that_is_used_up_is_no_verdict() {
 }
 
 #[test]
-fn a_command_that_the_model_does_not_know_is_no_verdict() {
+fn unknown_command_is_inconclusive() {
     let verdict = check(&history("1..2 LPUSH k a = :1"), &Budget::default());
     assert!(
         matches!(verdict, Verdict::NoVerdict(NoVerdict::UnknownCommand { operation: 0, .. })),

@@ -10,7 +10,7 @@ use kontiki_types::{ClientId, Incarnation, Instant, LogTime, Seq};
 use super::{Entry, LEDGERS, THINK, broken};
 use crate::invariants::Violation;
 use crate::random::Random;
-use crate::store_cluster::Answered;
+use crate::store_cluster::CompletedRequest;
 use crate::swarm::session_writes::stamped;
 use crate::swarm::{Alarm, Swarm};
 
@@ -44,63 +44,63 @@ impl NativeBankClient {
 
 impl Swarm {
     pub(super) fn make_native_bank_clients(&mut self, count: usize, random: &mut Random) {
-        for at in 0..count {
-            let (mut random, connection) = (random.fork(), at as u64);
+        for index in 0..count {
+            let (mut random, connection) = (random.fork(), index as u64);
             let incarnation = Incarnation(random.number());
             let session = ClientId { incarnation, boot: 0, connection };
             let native_client =
                 NativeBankClient { session, next: 1, random, generation: 0, sent: None };
             self.bank.native_clients.push(native_client);
-            self.schedule_native_transfer(at, THINK);
+            self.schedule_native_transfer(index, THINK);
         }
     }
 
-    fn schedule_native_transfer(&mut self, at: usize, (low, high): (Duration, Duration)) {
-        let native_client = &mut self.bank.native_clients[at];
+    fn schedule_native_transfer(&mut self, index: usize, (low, high): (Duration, Duration)) {
+        let native_client = &mut self.bank.native_clients[index];
         let wait = native_client.random.time(low, high);
         native_client.generation += 1;
-        let alarm = Alarm::Notary(at, native_client.generation);
+        let alarm = Alarm::Notary(index, native_client.generation);
         self.set(self.cluster.now() + wait, alarm);
     }
 
     /// Handles a client's timer: sends a new transaction, or retries the current one.
-    pub(in crate::swarm) fn native_bank_alarm(&mut self, at: usize, generation: u64) {
+    pub(in crate::swarm) fn native_bank_alarm(&mut self, index: usize, generation: u64) {
         let now = self.cluster.now();
-        let native_client = &mut self.bank.native_clients[at];
+        let native_client = &mut self.bank.native_clients[index];
         if native_client.generation != generation {
             return;
         }
         match &native_client.sent {
             None if !self.is_serving => return,
-            None => self.create_native_transfer(at),
+            None => self.create_native_transfer(index),
             Some(sent) => {
                 sent.ticket.into_iter().for_each(|ticket| self.cluster.give_up(ticket));
                 if now >= sent.give_up {
                     native_client.sent = None;
-                    return self.schedule_native_transfer(at, THINK);
+                    return self.schedule_native_transfer(index, THINK);
                 }
             }
         }
-        self.send_native_transfer(at);
+        self.send_native_transfer(index);
     }
 
     /// Creates a transfer among two or three accounts.
-    fn create_native_transfer(&mut self, at: usize) {
+    fn create_native_transfer(&mut self, index: usize) {
         let (now, nodes) = (self.cluster.now(), self.cluster.node_ids());
         let entry = self.bank.entries.len() as u64;
-        let native_client = &mut self.bank.native_clients[at];
+        let native_client = &mut self.bank.native_clients[index];
         let (first, count) =
             (native_client.random.below(LEDGERS as u64), native_client.random.between(2, 3));
         let ledgers: Vec<usize> =
             (first..first + count).map(|ledger| ledger as usize % LEDGERS).collect();
         let command = |words: [String; 3]| {
-            parse(&words.map(Into::into), 0).unwrap_or_else(|refusal| panic!("{refusal:?}"))
+            parse(&words.map(Into::into), 0).unwrap_or_else(|error| panic!("{error:?}"))
         };
         let commands: Vec<Parsed> = ledgers
             .iter()
             .enumerate()
-            .flat_map(|(place, ledger)| {
-                let amount = if place == 0 { 5 * (count as i64 - 1) } else { -5 };
+            .flat_map(|(position, ledger)| {
+                let amount = if position == 0 { 5 * (count as i64 - 1) } else { -5 };
                 let (name, key) = (entry.to_string(), format!("{{r{ledger}}}ledger"));
                 let (sum, amount) = (format!("{{r{ledger}}}amount"), amount.to_string());
                 [command(["RPUSH".into(), key, name]), command(["INCRBY".into(), sum, amount])]
@@ -116,45 +116,45 @@ impl Swarm {
         self.bank.entries.insert(entry, Entry { ledgers, answered: None, is_refused: false });
     }
 
-    fn send_native_transfer(&mut self, at: usize) {
+    fn send_native_transfer(&mut self, index: usize) {
         let nodes = self.cluster.node_ids();
-        let native_client = &mut self.bank.native_clients[at];
+        let native_client = &mut self.bank.native_clients[index];
         let Some(node) = native_client.random.pick(&nodes).copied() else { return };
         let Some(sent) = &mut native_client.sent else { return };
         let ask = Ask::Write(sent.write.clone());
         sent.ticket = self.cluster.ask_of(Target::Slot(Default::default()), node, ask);
         let wait = if sent.ticket.is_some() { TRY } else { TRY / 16 };
-        self.schedule_native_transfer(at, (wait, wait + wait / 8));
+        self.schedule_native_transfer(index, (wait, wait + wait / 8));
     }
 
     /// Handles a completed request. Returns the request if it belongs to another client.
     pub(in crate::swarm) fn on_native_bank_reply(
         &mut self,
-        answered: Answered,
-    ) -> Result<Option<Answered>, Violation> {
-        let has_asked = |native_client: &NativeBankClient| {
-            native_client.sent.as_ref().is_some_and(|sent| sent.ticket == Some(answered.ticket))
+        response: CompletedRequest,
+    ) -> Result<Option<CompletedRequest>, Violation> {
+        let matches = |native_client: &NativeBankClient| {
+            native_client.sent.as_ref().is_some_and(|sent| sent.ticket == Some(response.ticket))
         };
-        let Some(at) = self.bank.native_clients.iter().position(has_asked) else {
-            return Ok(Some(answered));
+        let Some(index) = self.bank.native_clients.iter().position(matches) else {
+            return Ok(Some(response));
         };
-        match answered.answer {
+        match response.answer {
             Some(Answer::Reply(reply)) => {
-                let sent = self.bank.native_clients[at].sent.take();
+                let sent = self.bank.native_clients[index].sent.take();
                 if !matches!(reply, kontiki_kv::Reply::Array(_)) {
-                    broken(format!("a notary is told {reply:?}"))?;
+                    broken(format!("a native bank client receives {reply:?}"))?;
                 }
                 let entry = sent.and_then(|sent| self.bank.entries.get_mut(&sent.entry));
                 if let Some(entry) = entry {
-                    entry.answered = Some(answered.at);
+                    entry.answered = Some(response.at);
                 }
-                self.schedule_native_transfer(at, THINK);
+                self.schedule_native_transfer(index, THINK);
             }
             Some(Answer::Failed(failure @ (Failure::NumberReused | Failure::TooLarge))) => {
-                broken(format!("a notary is told {failure:?}"))?;
+                broken(format!("a native bank client receives {failure:?}"))?;
             }
             // A retry with the same request id will reveal the outcome.
-            Some(Answer::Failed(_)) | None => self.schedule_native_transfer(at, THINK),
+            Some(Answer::Failed(_)) | None => self.schedule_native_transfer(index, THINK),
         }
         Ok(None)
     }

@@ -15,7 +15,7 @@ use crate::history::{Operation, Outcome, Request};
 use crate::invariants::{Checked, Violation};
 use crate::random::Random;
 use crate::reference::order::{self, Found};
-use crate::store_cluster::{Call, ClientId, Ended};
+use crate::store_cluster::{Call, ClientId, CompletedCall};
 use crate::swarm::{Alarm, Swarm};
 use requests::{Keys, WAITS_MAX};
 
@@ -59,15 +59,15 @@ struct Client {
 impl Collections {
     /// Returns a slot's current key set, starting a new one if it is full.
     fn key_set(&mut self, slot: usize) -> usize {
-        let last = (0..self.key_sets.len()).rev().find(|at| at % SLOTS == slot);
-        let is_open = |at: &usize| {
-            let key_set = &self.key_sets[*at];
+        let last = (0..self.key_sets.len()).rev().find(|index| index % SLOTS == slot);
+        let is_open = |index: &usize| {
+            let key_set = &self.key_sets[*index];
             key_set.called < OPERATIONS && key_set.unknown < UNKNOWN
         };
         last.filter(is_open).unwrap_or_else(|| {
-            let at = last.map_or(slot, |at| at + SLOTS);
-            self.key_sets.resize_with(self.key_sets.len().max(at + 1), KeySet::default);
-            at
+            let index = last.map_or(slot, |index| index + SLOTS);
+            self.key_sets.resize_with(self.key_sets.len().max(index + 1), KeySet::default);
+            index
         })
     }
 
@@ -99,11 +99,11 @@ impl Swarm {
     pub(crate) fn make_clients_of_collections(&mut self) {
         let nodes = self.cluster.node_ids();
         let mut random = Random::new(self.plan.seed ^ 0xc011);
-        for at in 0..self.plan.of_collections {
-            let id = self.cluster.client(nodes[at % nodes.len()]);
+        for index in 0..self.plan.of_collections {
+            let id = self.cluster.client(nodes[index % nodes.len()]);
             let random = random.fork();
             self.collections.clients.push(Client { id, random, generation: 0, in_flight: None });
-            self.collection_soon(at);
+            self.collection_soon(index);
         }
     }
 
@@ -111,93 +111,100 @@ impl Swarm {
         self.collections.clients.iter().all(|client| client.in_flight.is_none())
     }
 
-    fn collection_soon(&mut self, at: usize) {
-        let wait = self.collections.clients[at].random.time(THINK.0, THINK.1);
-        self.collection_alarm_in(at, wait);
+    fn collection_soon(&mut self, index: usize) {
+        let wait = self.collections.clients[index].random.time(THINK.0, THINK.1);
+        self.collection_alarm_in(index, wait);
     }
 
-    fn collection_alarm_in(&mut self, at: usize, wait: Duration) {
-        let client = &mut self.collections.clients[at];
+    fn collection_alarm_in(&mut self, index: usize, wait: Duration) {
+        let client = &mut self.collections.clients[index];
         client.generation += 1;
-        let alarm = Alarm::Collection(at, client.generation);
+        let alarm = Alarm::Collection(index, client.generation);
         self.set(self.cluster.now() + wait, alarm);
     }
 
     /// Handles a client's timer: sends its next call, or times out the current one.
-    pub(crate) fn collection_alarm(&mut self, at: usize, generation: u64) {
-        let client = &self.collections.clients[at];
+    pub(crate) fn collection_alarm(&mut self, index: usize, generation: u64) {
+        let client = &self.collections.clients[index];
         if client.generation != generation {
             return;
         }
         if client.in_flight.is_some() {
-            return self.collection_elsewhere(at);
+            return self.collection_elsewhere(index);
         }
         if !self.is_serving {
             return;
         }
-        let slot = self.collections.clients[at].random.below(SLOTS as u64) as usize;
+        let slot = self.collections.clients[index].random.below(SLOTS as u64) as usize;
         let key_set = self.collections.key_set(slot);
         self.collections.requests += 1;
-        let new = self.collections.requests;
-        let client = &mut self.collections.clients[at];
-        let request = keys(key_set).request(&mut client.random, new);
+        let unique = self.collections.requests;
+        let client = &mut self.collections.clients[index];
+        let request = keys(key_set).request(&mut client.random, unique);
         if !self.cluster.call(client.id, &call_of(&request)) {
-            self.collection_elsewhere(at);
-            return self.collection_soon(at);
+            self.collection_elsewhere(index);
+            return self.collection_soon(index);
         }
         client.in_flight = Some((key_set, request));
         self.collections.key_sets[key_set].called += 1;
-        self.collection_alarm_in(at, TIMEOUT);
+        self.collection_alarm_in(index, TIMEOUT);
     }
 
-    fn collection_elsewhere(&mut self, at: usize) {
+    fn collection_elsewhere(&mut self, index: usize) {
         let nodes = self.cluster.node_ids();
-        let client = &mut self.collections.clients[at];
+        let client = &mut self.collections.clients[index];
         let node = client.random.pick(&nodes).copied().unwrap_or(nodes[0]);
         self.cluster.turn_to(client.id, node);
     }
 
     /// Handles a completed call. Returns the call if it belongs to another workload.
-    pub(crate) fn on_collection_reply(&mut self, ended: Ended) -> Option<Ended> {
+    pub(crate) fn on_collection_reply(
+        &mut self,
+        completed: CompletedCall,
+    ) -> Option<CompletedCall> {
         let clients = &mut self.collections.clients;
-        let Some(at) = clients.iter().position(|client| client.id == ended.client) else {
-            return Some(ended);
+        let Some(index) = clients.iter().position(|client| client.id == completed.client) else {
+            return Some(completed);
         };
-        if let Some((key_set, request)) = clients[at].in_flight.take() {
-            let outcome = Outcome::of(ended.reply().cloned(), ended.at.0 * 1000);
-            let call = ended.asked.0 * 1000;
-            self.collections.note(key_set, Operation { client: at as u64, request, call, outcome });
+        if let Some((key_set, request)) = clients[index].in_flight.take() {
+            let outcome = Outcome::of(completed.reply().cloned(), completed.at.0 * 1000);
+            let call = completed.asked.0 * 1000;
+            self.collections
+                .note(key_set, Operation { client: index as u64, request, call, outcome });
         }
-        if !ended.whole {
-            self.collection_elsewhere(at);
+        if !completed.whole {
+            self.collection_elsewhere(index);
         }
-        self.collection_soon(at);
+        self.collection_soon(index);
         None
     }
 
     /// Reads each key set a final time, and checks its history for linearizability.
     pub(crate) fn verify_collections(&mut self, nodes: &[NodeId]) -> Checked {
-        for at in 0..self.collections.key_sets.len() {
-            let request = keys(at).all();
-            let asked = self.cluster.now();
-            let reply = self.ask_finally(nodes[at % nodes.len()], &call_of(&request))?;
-            self.note_last(at, request, asked, reply);
-            let operations = &self.collections.key_sets[at].operations;
+        for index in 0..self.collections.key_sets.len() {
+            let request = keys(index).all();
+            let sent_at = self.cluster.now();
+            let reply = self.ask_finally(nodes[index % nodes.len()], &call_of(&request))?;
+            self.note_last(index, request, sent_at, reply);
+            let operations = &self.collections.key_sets[index].operations;
             match order::search(operations, STEPS_MAX) {
                 Found::Order => self.linearizable += 1,
                 Found::Open => self.no_verdict += 1,
                 Found::None => {
-                    let seen = order::explain(operations, STEPS_MAX);
-                    return Err(Violation::new("Linearizability", format!("no order for{seen}")));
+                    let explanation = order::explain(operations, STEPS_MAX);
+                    return Err(Violation::new(
+                        "Linearizability",
+                        format!("no order for{explanation}"),
+                    ));
                 }
             }
         }
         Ok(())
     }
 
-    fn note_last(&mut self, key_set: usize, request: Request, asked: Instant, reply: Reply) {
+    fn note_last(&mut self, key_set: usize, request: Request, sent_at: Instant, reply: Reply) {
         let outcome = Outcome::of(Some(reply), self.cluster.now().0 * 1000);
-        let (client, call) = (self.collections.clients.len() as u64, asked.0 * 1000);
+        let (client, call) = (self.collections.clients.len() as u64, sent_at.0 * 1000);
         self.collections.note(key_set, Operation { client, request, call, outcome });
     }
 }

@@ -46,40 +46,42 @@ impl Keys {
         ])
     }
 
-    /// Generates a request. `new` is a number that is unique to it.
-    pub(super) fn request(&self, random: &mut Random, new: u64) -> Request {
+    /// Generates a request. `unique` is a number that is unique to it.
+    pub(super) fn request(&self, random: &mut Random, unique: u64) -> Request {
         match random.below(12) {
             0 => {
                 let count = random.between(2, 3);
                 // Allow at most one `SPOP`, since the model enumerates the choices of only one
                 // command.
-                let inner = (0..count).map(|at| self.command(random, new, at == 0));
+                let inner = (0..count).map(|index| self.command(random, unique, index == 0));
                 Request::Transaction(inner.collect())
             }
-            1 | 2 => Request::Command(self.script(random, new)),
-            _ => Request::Command(self.command(random, new, true)),
+            1 | 2 => Request::Command(self.script(random, unique)),
+            _ => Request::Command(self.command(random, unique, true)),
         }
     }
 
-    fn script(&self, random: &mut Random, new: u64) -> Vec<Bytes> {
+    fn script(&self, random: &mut Random, unique: u64) -> Vec<Bytes> {
         let [h, l, s, z] = ["h", "l", "s", "z"].map(|name| self.key(name));
-        let who = format!("w{}", random.below(2));
+        let owner = format!("w{}", random.below(2));
         match random.below(5) {
-            0 | 1 => words(&["EVAL", scripts::TAKE, "3", &l, &h, &z, &who]),
-            2 | 3 => words(&["EVAL", scripts::LIMIT, "1", &h, &who]),
-            _ => words(&["EVAL", scripts::FAIL, "2", &s, &l, &new.to_string()]),
+            0 | 1 => words(&["EVAL", scripts::TAKE, "3", &l, &h, &z, &owner]),
+            2 | 3 => words(&["EVAL", scripts::LIMIT, "1", &h, &owner]),
+            _ => words(&["EVAL", scripts::FAIL, "2", &s, &l, &unique.to_string()]),
         }
     }
 
-    fn command(&self, random: &mut Random, new: u64, may_draw: bool) -> Vec<Bytes> {
+    fn command(&self, random: &mut Random, unique: u64, may_spop: bool) -> Vec<Bytes> {
         // Pad some elements, since longer ones use a different encoding.
-        let (often, least, most) = if self.are_large { (600, 1000, 7000) } else { (60, 70, 900) };
-        let length = if random.chance(often) { random.between(least, most) as usize } else { 0 };
-        let value = format!("{new:0>length$}");
+        let (pad_permille, min, max) =
+            if self.are_large { (600, 1000, 7000) } else { (60, 70, 900) };
+        let length =
+            if random.chance(pad_permille) { random.between(min, max) as usize } else { 0 };
+        let value = format!("{unique:0>length$}");
         match random.below(14) {
             0 | 1 => self.on_hash(random, &value, "h"),
             2..5 => self.on_list(random, &value, "l"),
-            5 | 6 => self.on_set(random, &value, "s", may_draw),
+            5 | 6 => self.on_set(random, &value, "s", may_spop),
             7 | 8 => self.on_sorted(random, &value, "z"),
             9..12 => self.on_stream(random, &value),
             _ => self.on_any(random, &value),
@@ -117,16 +119,16 @@ impl Keys {
         }
     }
 
-    fn on_set(&self, random: &mut Random, value: &str, key: &str, may_draw: bool) -> Vec<Bytes> {
+    fn on_set(&self, random: &mut Random, value: &str, key: &str, may_spop: bool) -> Vec<Bytes> {
         let (key, other) = (self.key(key), self.key("t"));
-        let few = format!("m{}", random.below(4));
+        let member = format!("m{}", random.below(4));
         match random.below(8) {
-            0 => words(&["SADD", &key, value, &few]),
-            1 => words(&["SADD", &key, &few]),
-            2 => words(&["SREM", &key, &few]),
-            3 => words(&["SISMEMBER", &key, &few]),
-            4 => words(&["SMOVE", &key, &other, &few]),
-            5 if may_draw => words(&["SPOP", &key]),
+            0 => words(&["SADD", &key, value, &member]),
+            1 => words(&["SADD", &key, &member]),
+            2 => words(&["SREM", &key, &member]),
+            3 => words(&["SISMEMBER", &key, &member]),
+            4 => words(&["SMOVE", &key, &other, &member]),
+            5 if may_spop => words(&["SPOP", &key]),
             6 => words(&["SCARD", &key]),
             _ => words(&["SMEMBERS", &key]),
         }
@@ -134,15 +136,15 @@ impl Keys {
 
     fn on_sorted(&self, random: &mut Random, value: &str, key: &str) -> Vec<Bytes> {
         let key = self.key(key);
-        let few = format!("w{}", random.below(3));
+        let member = format!("w{}", random.below(3));
         let seconds = format!("{}", random.between(20, WAITS_MAX) as f64 / 1000.0);
         match random.below(9) {
             0 => words(&["ZADD", &key, &random.below(9).to_string(), value]),
-            1 => words(&["ZADD", &key, &random.below(9).to_string(), &few]),
-            2 => words(&["ZINCRBY", &key, "2", &few]),
-            3 => words(&["ZREM", &key, &few]),
-            4 => words(&["ZSCORE", &key, &few]),
-            5 => words(&["ZRANK", &key, &few]),
+            1 => words(&["ZADD", &key, &random.below(9).to_string(), &member]),
+            2 => words(&["ZINCRBY", &key, "2", &member]),
+            3 => words(&["ZREM", &key, &member]),
+            4 => words(&["ZSCORE", &key, &member]),
+            5 => words(&["ZRANK", &key, &member]),
             6 => words(&["ZPOPMIN", &key]),
             7 => words(&["BZPOPMIN", &key, &seconds]),
             _ => words(&["ZRANGE", &key, "0", "-1", "WITHSCORES"]),
@@ -152,21 +154,21 @@ impl Keys {
     fn on_stream(&self, random: &mut Random, value: &str) -> Vec<Bytes> {
         let key = self.key("q");
         let id = format!("1-{}", random.below(8));
-        let who = format!("c{}", random.below(3));
-        let most = random.between(1, 3).to_string();
+        let consumer = format!("c{}", random.below(3));
+        let max = random.between(1, 3).to_string();
         let wait = random.between(20, WAITS_MAX).to_string();
         match random.below(14) {
             0..4 => words(&["XADD", &key, "1-*", "job", value]),
             4 => words(&["XGROUP", "CREATE", &key, "g", "0", "MKSTREAM"]),
             5 | 6 => {
-                words(&["XREADGROUP", "GROUP", "g", &who, "COUNT", &most, "STREAMS", &key, ">"])
+                words(&["XREADGROUP", "GROUP", "g", &consumer, "COUNT", &max, "STREAMS", &key, ">"])
             }
             7 => {
-                let front = ["XREADGROUP", "GROUP", "g", &who, "COUNT", &most, "BLOCK", &wait];
+                let front = ["XREADGROUP", "GROUP", "g", &consumer, "COUNT", &max, "BLOCK", &wait];
                 words(&[&front[..], &["STREAMS", &key, ">"]].concat())
             }
             8 | 9 => words(&["XACK", &key, "g", &id]),
-            10 => words(&["XAUTOCLAIM", &key, "g", &who, "0", "0", "JUSTID"]),
+            10 => words(&["XAUTOCLAIM", &key, "g", &consumer, "0", "0", "JUSTID"]),
             11 => words(&["XPENDING", &key, "g"]),
             12 => words(&["XDEL", &key, &id]),
             _ => words(&["XRANGE", &key, "-", "+"]),
