@@ -23,7 +23,7 @@ const DOCS_MAX: Duration = Duration::from_secs(30 * 60);
 /// All steps, fastest first.
 const STEPS: [Step; 8] = [
     Step { name: "format", run: format, mend: "cargo xtask fix" },
-    Step { name: "house", run: keeps_house_rules, mend: "each finding has its hint above" },
+    Step { name: "rules", run: keeps_house_rules, mend: "each finding has its hint above" },
     Step { name: "tables", run: |root| tables::run(root, true), mend: "cargo xtask tables" },
     Step {
         name: "dependencies",
@@ -72,8 +72,13 @@ fn choose(arguments: &[String]) -> Result<Vec<&'static Step>> {
     let mut chosen: Vec<&Step> = STEPS.iter().collect();
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {
-        let names: Vec<&str> =
-            rest.next().map(|list| list.split(',').collect()).unwrap_or_default();
+        let names: Vec<&str> = rest
+            .next()
+            .into_iter()
+            .flat_map(|list| list.split(','))
+            // `house` is the former name of the `rules` step.
+            .map(|name| if name == "house" { "rules" } else { name })
+            .collect();
         if let Some(unknown) =
             names.iter().find(|name| STEPS.iter().all(|step| step.name != **name))
         {
@@ -177,7 +182,8 @@ mod tests {
     #[test]
     fn steps_are_chosen() {
         assert_eq!(names(&[]).len(), STEPS.len());
-        assert_eq!(names(&["--only", "house,format"]), ["format", "house"]);
+        assert_eq!(names(&["--only", "rules,format"]), ["format", "rules"]);
+        assert_eq!(names(&["--only", "house"]), ["rules"]);
         assert!(!names(&["--skip", "tests"]).contains(&"tests"));
     }
 

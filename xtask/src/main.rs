@@ -26,7 +26,7 @@ The gate and the acceptance runs of Kontiki.
 Usage: cargo xtask COMMAND
 
   check [--only STEP[,STEP]] [--skip STEP[,STEP]]
-        the read-only gate; steps: format, lints, docs, house, dependencies, tables, package, tests
+        the read-only gate; steps: format, lints, docs, rules, dependencies, tables, package, tests
   fix   rewrites: rustfmt, clippy's suggestions, docs/dependencies.md, the tables of the docs
   acceptance SUITE [--item ITEM]... [--small]
         tries target/release/kontiki and writes bench/results/SUITE.json (with --small:

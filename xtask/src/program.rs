@@ -1,19 +1,17 @@
 //! Subprocess execution with output capture, timeouts and kill-on-drop process groups.
 
 use anyhow::{Context, Result, bail};
-use std::collections::{BTreeMap, BTreeSet};
+use kontiki_testkit::process::{Logs, Process, send_signal};
+use kontiki_testkit::wait::{self, POLL_INTERVAL};
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::fmt::Write as _;
 use std::io::Read;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
-
-/// The polling interval.
-pub const POLL: Duration = Duration::from_millis(10);
+use std::time::Duration;
 
 /// Grace period between SIGTERM and SIGKILL, for a program to stop its children.
 const GRACE: Duration = Duration::from_secs(15);
@@ -63,11 +61,8 @@ impl Program {
     }
 
     /// Replaces the whole environment.
-    pub fn environment(
-        mut self,
-        variables: &BTreeMap<std::ffi::OsString, std::ffi::OsString>,
-    ) -> Program {
-        self.command.env_clear().envs(variables);
+    pub fn environment(mut self, variables: &[(String, String)]) -> Program {
+        self.command.env_clear().envs(variables.iter().cloned());
         self
     }
 
@@ -110,7 +105,7 @@ impl Program {
         self.command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let name = self.name.clone();
         let mut group = self.spawn_group()?;
-        let child = &mut group.child;
+        let child = group.process.child_mut();
         let writer = input.zip(child.stdin.take()).map(|(bytes, mut pipe)| {
             // Ignore write errors: if the program exits early, its exit code decides.
             std::thread::spawn(move || drop(std::io::Write::write_all(&mut pipe, &bytes)))
@@ -143,20 +138,17 @@ impl Program {
     }
 
     fn spawn_with_output(mut self, log: &Path) -> Result<Group> {
-        let open = |extension| {
-            let path = log.with_extension(extension);
-            let file = std::fs::File::options().create(true).append(true).open(&path);
-            file.with_context(|| format!("cannot open {}", path.display()))
-        };
-        self.command.stdout(open("out")?).stderr(open("err")?);
-        self.spawn_group()
+        let logs = Logs::redirect(&mut self.command, log)
+            .with_context(|| format!("cannot open the logs at {}", log.display()))?;
+        let Group { process, _registration } = self.spawn_group()?;
+        Ok(Group { process: process.with_logs(logs), _registration })
     }
 
     /// Spawns the program as the leader of a new process group.
     fn spawn_group(mut self) -> Result<Group> {
-        let child = self.command.process_group(0).spawn();
-        let child = child.with_context(|| format!("cannot run `{}`", self.name))?;
-        Group::adopt(child)
+        let process = Process::spawn_group(&mut self.command)
+            .with_context(|| format!("cannot run `{}`", self.name))?;
+        Ok(Group { _registration: Registration::new(process.id()), process })
     }
 }
 
@@ -168,100 +160,81 @@ pub fn is_installed(name: &str) -> bool {
 
 /// A process group: a program and its descendants. Dropping it kills them all.
 pub struct Group {
-    child: Child,
+    process: Process,
+    /// Declared last, so that the group stays registered until it has been killed.
+    _registration: Registration,
 }
 
 impl Group {
-    fn adopt(child: Child) -> Result<Group> {
-        running().insert(child.id());
-        remember_running();
-        Ok(Group { child })
+    pub fn id(&self) -> u32 {
+        self.process.id()
     }
 
-    pub fn id(&self) -> u32 {
-        self.child.id()
+    pub fn process_mut(&mut self) -> &mut Process {
+        &mut self.process
+    }
+
+    /// Returns the program's stderr so far, if it is logged.
+    pub fn stderr(&self) -> String {
+        self.process.stderr()
     }
 
     /// Sends the signal to the whole group, as a terminal does.
     pub fn signal(&self, signal: &str) -> Result<()> {
-        signal_to(&[format!("-{}", self.id())], signal)
+        Ok(self.process.try_signal(signal)?)
     }
 
     /// Closes the program's stdin, if open.
     pub fn close_input(&mut self) {
-        drop(self.child.stdin.take());
+        drop(self.process.child_mut().stdin.take());
     }
 
     /// Waits for the group leader to exit. On timeout, sends the group SIGTERM, then SIGKILL if
     /// necessary, and fails.
     pub fn wait(&mut self, limit: Duration) -> Result<ExitStatus> {
-        if let Some(status) = self.await_end(limit)? {
+        if let Some(status) = self.process.wait_timeout(limit) {
             return Ok(status);
         }
         let _ = self.signal("TERM");
-        if self.await_end(GRACE)?.is_none() {
-            let _ = self.signal("KILL");
-            self.child.wait()?;
+        if self.process.wait_timeout(GRACE).is_none() {
+            self.process.kill();
         }
-        bail!("did not end within {} s", limit.as_secs_f32());
-    }
-
-    fn await_end(&mut self, limit: Duration) -> Result<Option<ExitStatus>> {
-        let deadline = Instant::now() + limit;
-        // Back off exponentially, so that a quick exit does not cost a full polling interval.
-        let mut pause = Duration::from_millis(1);
-        loop {
-            if let Some(status) = self.child.try_wait()? {
-                return Ok(Some(status));
-            }
-            if Instant::now() >= deadline {
-                return Ok(None);
-            }
-            std::thread::sleep(pause);
-            pause = (pause * 2).min(POLL);
-        }
+        bail!("did not exit within {} s", limit.as_secs_f32());
     }
 
     /// Returns whether the group leader is still running.
     pub fn is_running(&mut self) -> bool {
-        matches!(self.child.try_wait(), Ok(None))
+        self.process.is_running()
     }
 }
 
-impl Drop for Group {
+/// A group's entry in the set of running groups, removed on drop.
+struct Registration(u32);
+
+impl Registration {
+    fn new(group: u32) -> Registration {
+        running().insert(group);
+        remember_running();
+        Registration(group)
+    }
+}
+
+impl Drop for Registration {
     fn drop(&mut self) {
-        // The children may outlive the leader, so the group is killed either way.
-        let _ = self.signal("KILL");
-        let _ = self.child.wait();
-        running().remove(&self.child.id());
+        running().remove(&self.0);
         remember_running();
     }
-}
-
-/// Sends `signal` (`KILL`, `INT`, …) to all `targets` at once. A leading `-` denotes a process
-/// group.
-pub fn signal_to<S: AsRef<OsStr>>(targets: &[S], signal: &str) -> Result<()> {
-    // Use the shell's builtin `kill`: it is always available, and std has no equivalent.
-    let kill = "signal=$1; shift; kill -s \"$signal\" -- \"$@\" 2>/dev/null";
-    let status = Command::new("sh").args(["-c", kill, "kill", signal]).args(targets).status()?;
-    if !status.success() {
-        bail!("a process to send {signal} to is not there");
-    }
-    Ok(())
 }
 
 /// Terminates all running groups. This is the last resort when an item times out.
 pub fn end_all_groups() {
     let signal_all = |signal| {
         let groups: Vec<String> = running().iter().map(|id| format!("-{id}")).collect();
-        let _ = signal_to(&groups, signal);
+        let _ = send_signal(&groups, signal);
     };
     signal_all("TERM");
     // A group is deregistered when its owner drops it.
-    let deadline = Instant::now() + GRACE;
-    while !running().is_empty() && Instant::now() < deadline {
-        std::thread::sleep(POLL);
-    }
+    wait::poll(GRACE, POLL_INTERVAL, || running().is_empty().then_some(()));
     signal_all("KILL");
 }
 
@@ -317,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_program_over_its_time_is_killed_with_its_children() {
-        let started = Instant::now();
+        let started = std::time::Instant::now();
         let result = Program::new("sh")
             .args(["-c", "sleep 60 & sleep 60"])
             .finish_within(Duration::from_millis(200));

@@ -35,6 +35,15 @@ pub struct Comment<'a> {
     pub line: usize,
 }
 
+/// One path of a `use` declaration.
+#[derive(PartialEq, Eq, Debug)]
+pub struct Import<'a> {
+    /// The segments, the last of which may be `self` or `*`.
+    pub path: Vec<&'a str>,
+    /// The alias, or else the last segment.
+    pub name: &'a str,
+}
+
 /// A tokenized file.
 pub struct Source<'a> {
     pub tokens: Vec<Token<'a>>,
@@ -90,6 +99,69 @@ impl<'a> Source<'a> {
             }
         }
         paths
+    }
+
+    /// Returns the segments of every path that starts with `crate::` or `super::`.
+    pub fn relative_paths(&self) -> Vec<Vec<&'a str>> {
+        let mut paths = Vec::new();
+        let mut rest = self.tokens.as_slice();
+        while let [first, tail @ ..] = rest {
+            rest = tail;
+            if !matches!(first.text, "crate" | "super") {
+                continue;
+            }
+            let mut path = vec![first.text];
+            while let [Token { text: "::", .. }, Token { kind: Kind::Word, text, .. }, tail @ ..] =
+                rest
+            {
+                path.push(*text);
+                rest = tail;
+            }
+            paths.extend((path.len() > 1).then_some(path));
+        }
+        paths
+    }
+
+    /// Splits the file into its `use` declarations, with groups expanded, and all other code.
+    pub fn split_imports(self) -> (Vec<Import<'a>>, Source<'a>) {
+        let (mut imports, mut other) = (Vec::new(), Vec::new());
+        let mut tokens = self.tokens.into_iter().peekable();
+        while let Some(token) = tokens.next() {
+            // `use<'a>` is a capture bound.
+            if token.text == "use" && tokens.peek().is_some_and(|next| next.text != "<") {
+                let declaration = tokens.by_ref().map(|token| token.text);
+                expand_use(declaration.take_while(|text| *text != ";"), &mut imports);
+            } else {
+                other.push(token);
+            }
+        }
+        (imports, Source { tokens: other, comments: self.comments })
+    }
+}
+
+/// Appends the paths of a `use` declaration, given as the tokens between `use` and `;`.
+fn expand_use<'a>(tokens: impl Iterator<Item = &'a str>, imports: &mut Vec<Import<'a>>) {
+    let (mut path, mut alias) = (Vec::new(), None);
+    // The length of the prefix of each open group.
+    let mut groups: Vec<usize> = Vec::new();
+    let mut tokens = tokens.chain([","]);
+    while let Some(token) = tokens.next() {
+        match token {
+            "::" => {}
+            "as" => alias = tokens.next(),
+            "{" => groups.push(path.len()),
+            "," | "}" => {
+                let prefix = groups.last().copied().unwrap_or(0);
+                if let [.., last] = path[prefix..] {
+                    imports.push(Import { path: path.clone(), name: alias.take().unwrap_or(last) });
+                }
+                if token == "}" {
+                    groups.pop();
+                }
+                path.truncate(groups.last().copied().unwrap_or(0));
+            }
+            segment => path.push(segment),
+        }
     }
 }
 

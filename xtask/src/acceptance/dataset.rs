@@ -1,10 +1,10 @@
 //! Bulk loading of test data. Values are derived from their keys, so they can be verified later.
 
 use anyhow::{Result, anyhow, ensure};
+use kontiki_testkit::resp::Client;
 use std::net::SocketAddr;
 use std::time::Instant;
 
-use super::client::Client;
 use super::fill_with_noise;
 
 const CLIENTS: u64 = 8;
@@ -68,11 +68,11 @@ fn write(address: SocketAddr, data: Data, own: &[u64]) -> Result<()> {
     for batch in own.chunks(BATCH as usize) {
         for &number in batch {
             let (key, value) = (key(number), value(number, data.value_bytes));
-            connection.add(&[b"SET", key.as_bytes(), &value]);
+            connection.queue(&[b"SET", key.as_bytes(), &value]);
         }
-        connection.send()?;
+        connection.flush()?;
         for number in batch {
-            let reply = connection.reply()?;
+            let reply = connection.read_reply()?;
             ensure!(reply.is_ok(), "SET of key {number} answered {reply:?}");
         }
     }

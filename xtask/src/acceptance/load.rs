@@ -8,13 +8,13 @@
 mod verify;
 
 use anyhow::Result;
+use kontiki_testkit::resp::{Client, Reply};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::client::{Client, Reply};
 use super::wait;
 
 pub const CLIENTS: usize = 16;

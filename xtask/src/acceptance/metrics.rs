@@ -1,9 +1,9 @@
 //! Scraping of the nodes' Prometheus metrics.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::http;
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::acceptance::cluster::Cluster;
@@ -125,12 +125,7 @@ fn largest_in(page: &str, name: &str) -> u64 {
 }
 
 fn page(address: SocketAddr) -> Result<String> {
-    let mut stream = TcpStream::connect_timeout(&address, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    write!(stream, "GET /metrics HTTP/1.1\r\nHost: kontiki\r\nConnection: close\r\n\r\n")?;
-    let mut page = String::new();
-    stream.read_to_string(&mut page)?;
-    Ok(page)
+    Ok(http::get(address, "/metrics", PATIENCE)?.body)
 }
 
 #[cfg(test)]

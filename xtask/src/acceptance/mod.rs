@@ -5,7 +5,6 @@
 //! the same items.
 
 mod aliases;
-mod client;
 mod cluster;
 mod dataset;
 mod disks;
@@ -62,6 +61,10 @@ struct Item {
     /// The timeout, after which the item fails and its processes are killed.
     limit: Duration,
     run: fn(&Context) -> Result<Figures>,
+}
+
+const fn minutes(count: u64) -> Duration {
+    Duration::from_secs(60 * count)
 }
 
 /// An item's execution environment.

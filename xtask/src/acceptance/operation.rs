@@ -2,15 +2,10 @@
 //! requests, three hosts with TLS, and upgrades. `cargo test` runs the small form of each.
 
 use anyhow::{Result, ensure};
-use std::time::Duration;
 
 use super::runners::process_test;
-use super::{Context, Figures, Item};
+use super::{Context, Figures, Item, minutes};
 use crate::program::Program;
-
-const fn minutes(count: u64) -> Duration {
-    Duration::from_secs(60 * count)
-}
 
 pub static ITEMS: [Item; 6] = [
     Item {

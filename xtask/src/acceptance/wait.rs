@@ -1,26 +1,18 @@
 //! Polling with a timeout.
 
-use anyhow::{Result, bail};
-use std::time::{Duration, Instant};
+use anyhow::{Context, Result};
+use kontiki_testkit::wait::{POLL_INTERVAL, poll};
+use std::time::Duration;
 
-use crate::program::POLL;
-
-/// Polls `ask` until it returns a value. Fails after `limit` with an error that names `what`.
+/// Polls `probe` until it returns a value or an error. Fails after `timeout` with an error that
+/// names `condition`.
 pub fn until<T>(
-    what: &str,
-    limit: Duration,
-    mut ask: impl FnMut() -> Result<Option<T>>,
+    condition: &str,
+    timeout: Duration,
+    mut probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    let deadline = Instant::now() + limit;
-    loop {
-        if let Some(answer) = ask()? {
-            return Ok(answer);
-        }
-        if Instant::now() >= deadline {
-            bail!("waited {} s in vain for {what}", limit.as_secs_f32());
-        }
-        std::thread::sleep(POLL);
-    }
+    poll(timeout, POLL_INTERVAL, || probe().transpose())
+        .with_context(|| format!("timed out after {timeout:?} waiting for {condition}"))?
 }
 
 /// Sleeps for `time`. Use this for workload durations and pauses, never to wait for a condition.

@@ -31,7 +31,7 @@ const fn beside(folder: &'static str) -> Place {
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const HOUSE: [Place; 23] = [
+pub const HOUSE: [Place; 24] = [
     core("types", 0),
     core("raft", 1),
     core("values", 1),
@@ -55,6 +55,7 @@ pub const HOUSE: [Place; 23] = [
     beside("bench"),
     beside("raft-comparison"),
     beside("protos"),
+    beside("testkit"),
 ];
 
 /// The directory and name of the binary's package, the only one without a prefix.

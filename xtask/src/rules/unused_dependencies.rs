@@ -1,12 +1,12 @@
 //! Lint for unused dependencies.
+//!
+//! rustc's `unused_crate_dependencies` does not fit: it judges each target separately, so every
+//! test and example reports the package's other dependencies. It also ignores the workspace table.
 
 use super::Finding;
 use crate::tree::Tree;
 use std::collections::BTreeSet;
 use toml::{Table, Value};
-
-/// Dependencies declared only to enable features, as package directory and key.
-const FOR_FEATURES: [(&str, &str); 1] = [("crates/kontiki", "libc")];
 
 const KINDS: [&str; 3] = ["dependencies", "build-dependencies", "dev-dependencies"];
 
@@ -17,10 +17,7 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
         let path = format!("{folder}/Cargo.toml");
         let keys = dependencies(tree, &path);
         let words = words(tree, folder);
-        let dead = keys.iter().filter(|key| {
-            !words.contains(key.replace('-', "_").as_str())
-                && !FOR_FEATURES.contains(&(folder, key.as_str()))
-        });
+        let dead = keys.iter().filter(|key| !words.contains(key.replace('-', "_").as_str()));
         findings.extend(dead.map(|key| {
             Finding::in_file(&path, format!("no code names the dependency {key}"), "take it out")
         }));

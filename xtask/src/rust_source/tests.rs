@@ -68,3 +68,15 @@ fn lines_are_counted_through_literals_and_comments() {
     let text = "let a = \"x\ny\";\n/* 1\n2 */\nfn f() {}";
     assert_eq!(Source::scan(text).lines_of(&["fn", "f"]), [5]);
 }
+
+#[test]
+fn splits_imports_from_other_code() {
+    let text = "use a::{b::{self, C as D,}, e::*}; fn f() -> impl T + use<> { super::g::h() }";
+    let (imports, body) = Source::scan(text).split_imports();
+    let imports: Vec<String> = imports
+        .iter()
+        .map(|import| format!("{} {}", import.path.join("::"), import.name))
+        .collect();
+    assert_eq!(imports, ["a::b::self self", "a::b::C D", "a::e::* *"]);
+    assert_eq!(body.relative_paths(), [["super", "g", "h"]]);
+}

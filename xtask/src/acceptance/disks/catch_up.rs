@@ -5,13 +5,13 @@
 //! survive a leader change.
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use kontiki_testkit::resp::{Client, Reply};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::dataset::{Data, fill, key, value};
 use crate::acceptance::metrics::Counters;
@@ -214,11 +214,11 @@ fn overwrite(
             for (number, last) in batch.iter_mut() {
                 *last = round;
                 let (key, value) = (key(*number), later_value(*number, round));
-                connection.add(&[b"SET", key.as_bytes(), &value]);
+                connection.queue(&[b"SET", key.as_bytes(), &value]);
             }
-            connection.send()?;
+            connection.flush()?;
             for (number, _) in batch.iter() {
-                let reply = connection.reply().context("a writer's reply")?;
+                let reply = connection.read_reply().context("a writer's reply")?;
                 ensure!(reply.is_ok(), "SET of key {number} answered {reply:?}");
             }
             count.fetch_add(batch.len() as u64, Ordering::Relaxed);
@@ -243,11 +243,11 @@ fn verify(client: &mut Client, data: Data, latest: &Rounds) -> Result<()> {
     let all: Vec<(u64, u64)> = latest.iter().copied().chain(rest).collect();
     for batch in all.chunks(BATCH) {
         for (number, _) in batch {
-            client.add(&[b"GET", key(*number).as_bytes()]);
+            client.queue(&[b"GET", key(*number).as_bytes()]);
         }
-        client.send()?;
+        client.flush()?;
         for &(number, round) in batch {
-            let found = client.reply()?;
+            let found = client.read_reply()?;
             ensure!(
                 found == Reply::Bulk(later_value(number, round)),
                 "key {number} is not as of round {round}"

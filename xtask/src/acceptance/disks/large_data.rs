@@ -10,6 +10,7 @@
 //! the long load, so reads of all keys are interleaved with reads of a small in-memory subset.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::procfs;
 use serde_json::{Value, json};
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -109,7 +110,10 @@ fn measure(context: &Context, keys: u64, memory: u64, cgroups: Option<&Cgroups>)
     let (few_pipelined, many_pipelined) = bench.in_turns(&MANY, few_keys, keys)?;
     let mut peaks = Vec::new();
     for node in cluster.nodes() {
-        peaks.push(peak_rss(node.pid).with_context(|| format!("node {} is gone", node.id))?);
+        peaks.push(
+            procfs::peak_rss_bytes(node.pid)
+                .with_context(|| format!("node {} is gone", node.id))?,
+        );
     }
     cluster.stop()?;
     let (share, share_pipelined) = (many / few, many_pipelined / few_pipelined);
@@ -207,17 +211,6 @@ fn await_merges(cluster: &Cluster) -> Result<f64> {
     Ok((last - begun).as_secs_f64())
 }
 
-/// Returns a process's peak RSS in bytes.
-fn peak_rss(pid: u32) -> Result<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    peak_in(&status).context("the kernel does not say")
-}
-
-fn peak_in(status: &str) -> Option<u64> {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? << 10)
-}
-
 /// Per-node memory cgroups (v1 or v2), removed on drop.
 struct Cgroups {
     root: PathBuf,
@@ -267,15 +260,5 @@ impl Drop for Cgroups {
             let _ = std::fs::remove_dir(path);
         }
         let _ = std::fs::remove_dir(&self.root);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_peak_is_read_from_what_the_kernel_says() {
-        let status = "VmPeak:\t  9000 kB\nVmHWM:\t    1234 kB\nVmRSS:\t 1000 kB\n";
-        assert_eq!(super::peak_in(status), Some(1234 << 10));
-        assert_eq!(super::peak_in("VmRSS:\t 1000 kB\n"), None);
     }
 }

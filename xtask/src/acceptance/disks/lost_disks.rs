@@ -2,10 +2,10 @@
 //! killed with or without disk loss.
 
 use anyhow::{Result, ensure};
+use kontiki_testkit::resp::Reply;
 use std::time::Duration;
 
 use super::faults::{await_check, check_tolerance, readmit, small_cluster, write};
-use crate::acceptance::client::Reply;
 use crate::acceptance::runners::discovery;
 use crate::acceptance::{Context, Figures, wait};
 use crate::program::Program;

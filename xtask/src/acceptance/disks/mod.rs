@@ -11,12 +11,7 @@ mod overwrite;
 mod power_loss;
 mod restart;
 
-use super::Item;
-use std::time::Duration;
-
-const fn minutes(count: u64) -> Duration {
-    Duration::from_secs(60 * count)
-}
+use super::{Item, minutes};
 
 pub static ITEMS: [Item; 9] = [
     Item {

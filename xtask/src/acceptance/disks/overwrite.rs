@@ -1,6 +1,7 @@
 //! Bounded disk usage while the same 1,000 keys are overwritten continuously.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::resp::{Client, Reply};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -9,7 +10,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::disk_use;
-use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::{Context, Figures, fill_with_noise, wait};
 
@@ -159,11 +159,11 @@ fn overwrite(
         for batch in latest.chunks_mut(BATCH as usize) {
             for (key, last) in batch.iter_mut() {
                 *last = round;
-                connection.add(&[b"SET", name(*key).as_bytes(), &value(*key, round)]);
+                connection.queue(&[b"SET", name(*key).as_bytes(), &value(*key, round)]);
             }
-            connection.send()?;
+            connection.flush()?;
             for (key, _) in batch.iter() {
-                let reply = connection.reply()?;
+                let reply = connection.read_reply()?;
                 ensure!(reply.is_ok(), "SET of key {key} answered {reply:?}");
             }
             writes.fetch_add(batch.len() as u64, Ordering::Relaxed);

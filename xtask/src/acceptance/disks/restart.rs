@@ -5,15 +5,15 @@
 mod baselines;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use kontiki_testkit::resp::{Client, Reply};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 use self::baselines::{Etcd, Redis};
-use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::{Cluster, free_base_port, fresh_log, up_arguments};
 use crate::acceptance::dataset::{Data, fill, key, value};
 use crate::acceptance::{Context, Figures, wait};
@@ -159,7 +159,7 @@ fn ask(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
 struct Nodes<'a> {
     context: &'a Context,
     base: u16,
-    up: Option<(Group, PathBuf)>,
+    up: Option<Group>,
     cluster: Option<Cluster>,
 }
 
@@ -172,8 +172,8 @@ impl<'a> Nodes<'a> {
 
     /// Returns the cluster, first waiting for any pending start.
     fn cluster(&mut self) -> Result<&mut Cluster> {
-        if let Some((up, log)) = self.up.take() {
-            self.cluster = Some(Cluster::await_ready(self.context, up, &log)?);
+        if let Some(up) = self.up.take() {
+            self.cluster = Some(Cluster::await_ready(self.context, up)?);
         }
         self.cluster.as_mut().context("a cluster that runs")
     }
@@ -209,8 +209,7 @@ impl Servers for Nodes<'_> {
         let log = fresh_log(self.context)?;
         let program =
             Program::new(&self.context.binary).args(up_arguments(self.context, self.base));
-        let up = program.spawn_logged(&log)?;
-        self.up = Some((up, log));
+        self.up = Some(program.spawn_logged(&log)?);
         Ok(())
     }
 

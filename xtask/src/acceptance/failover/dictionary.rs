@@ -1,10 +1,10 @@
 //! Bulk load of a dictionary through a follower with `redis-cli --pipe`, read back from every node.
 
 use anyhow::{Result, bail, ensure};
+use kontiki_testkit::resp::{Client, Reply, encode};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::acceptance::client::{Client, Reply, encode};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::{Context, Figures, Skip, needs};
 use crate::program::Program;
@@ -29,7 +29,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     let follower = (cluster.leader(0)? + 1) % 3;
     let mut commands = Vec::new();
     for (word, number) in &words {
-        encode(&[b"SET", word.as_bytes(), number.as_bytes()], &mut commands);
+        encode(&[b"SET".as_slice(), word.as_bytes(), number.as_bytes()], &mut commands);
     }
     let started = Instant::now();
     let said = Program::new("redis-cli")
@@ -61,11 +61,11 @@ fn read_back(client: &mut Client, words: &BTreeMap<&str, String>) -> Result<()> 
     let all: Vec<(&&str, &String)> = words.iter().collect();
     for chunk in all.chunks(PIPELINED) {
         for (word, _) in chunk {
-            client.add(&[b"GET", word.as_bytes()]);
+            client.queue(&[b"GET", word.as_bytes()]);
         }
-        client.send()?;
+        client.flush()?;
         for (word, number) in chunk {
-            let value = client.reply()?;
+            let value = client.read_reply()?;
             let expected = Reply::Bulk(number.as_bytes().to_vec());
             ensure!(value == expected, "GET {word} says {value:?} instead of {number}");
         }

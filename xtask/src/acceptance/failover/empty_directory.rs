@@ -2,6 +2,7 @@
 //! leader that lacks writes it once acknowledged.
 
 use anyhow::{Result, ensure};
+use kontiki_testkit::resp::Reply;
 
 use super::minority::refusal;
 use crate::acceptance::cluster::Cluster;
@@ -26,7 +27,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     cluster.restart(context, leader)?;
     cluster.leader(witness)?;
     let value = cluster.client(witness)?.call(&["GET", "k"])?;
-    let kept = [b"kept".to_vec(), b"lost".to_vec()].map(crate::acceptance::client::Reply::Bulk);
+    let kept = [b"kept".to_vec(), b"lost".to_vec()].map(Reply::Bulk);
     ensure!(kept.contains(&value), "GET k says {value:?} once two true members are back");
 
     Ok(Figures::from_iter([

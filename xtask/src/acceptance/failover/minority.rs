@@ -2,9 +2,9 @@
 //! data.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_testkit::resp::{Client, Reply};
 use std::time::{Duration, Instant};
 
-use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::{Context, Figures};
 

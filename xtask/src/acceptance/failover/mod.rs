@@ -15,13 +15,8 @@ mod side_by_side;
 pub(super) mod stock_clients;
 mod syncs;
 
-use super::Item;
 use super::runners::process_test;
-use std::time::Duration;
-
-const fn minutes(count: u64) -> Duration {
-    Duration::from_secs(60 * count)
-}
+use super::{Item, minutes};
 
 pub static ITEMS: [Item; 16] = [
     Item {

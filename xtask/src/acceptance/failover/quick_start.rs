@@ -2,8 +2,8 @@
 //! restart.
 
 use anyhow::{Result, ensure};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use kontiki_testkit::http;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use crate::acceptance::cluster::{Cluster, free_base_port, fresh_log, up_arguments};
@@ -55,7 +55,7 @@ fn cargo_run_up(context: &Context, base: u16) -> Result<Cluster> {
         .args(up_arguments(context, base))
         .in_directory(&context.root)
         .spawn_logged(&log)?;
-    Cluster::await_ready(context, up, &log)
+    Cluster::await_ready(context, up)
 }
 
 fn expect_everywhere(base: u16) -> Result<()> {
@@ -67,14 +67,8 @@ fn expect_everywhere(base: u16) -> Result<()> {
 }
 
 fn expect_http_ok(address: SocketAddr, path: &str) -> Result<()> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(READY_MAX))?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes())?;
-    let mut said = String::new();
-    stream.read_to_string(&mut said)?;
-    let status = said.lines().next().unwrap_or_default();
-    ensure!(status.contains(" 200"), "http://{address}{path} answers {status:?}");
+    let status = http::get(address, path, READY_MAX)?.status;
+    ensure!(status == 200, "http://{address}{path} returned {status}");
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 //! survives them.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::procfs;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     let leader = cluster.leader(0)?;
     let mut owners = BTreeMap::new();
     for (place, node) in cluster.nodes().iter().enumerate() {
-        owners.extend(node.threads()?.into_iter().map(|thread| (thread, place)));
+        owners.extend(procfs::threads(node.pid)?.into_iter().map(|thread| (thread, place)));
     }
 
     let trace = context.scratch.join("trace");

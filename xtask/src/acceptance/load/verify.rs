@@ -1,10 +1,10 @@
 //! Verification of the final store contents against a workload history.
 
 use anyhow::{Context, Result, bail, ensure};
+use kontiki_testkit::resp::Reply;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Answer, COUNTER_OF_ALL, ClientHistory, History, Operation, log_key, own_counter};
-use crate::acceptance::client::Reply;
 
 /// Reads the value of a key.
 type Read<'a> = &'a mut dyn FnMut(&str) -> Result<Reply>;

@@ -4,13 +4,15 @@
 //! limit. Otherwise, only the peak RSS from `/proc` is checked.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_testkit::procfs;
+use kontiki_testkit::wait::POLL_INTERVAL;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::acceptance::{Context, Figures};
-use crate::program::{POLL, Program};
+use crate::program::Program;
 
 const LIMIT: Duration = Duration::from_secs(15 * 60);
 const WORKERS: u64 = 2;
@@ -44,8 +46,8 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     let mut peak_kib = 0;
     while sort.is_running() {
         ensure!(begun.elapsed() < LIMIT, "the sort takes too long");
-        peak_kib = peak_kib.max(peak(sort.id()).unwrap_or(0));
-        std::thread::sleep(POLL);
+        peak_kib = peak_kib.max(procfs::peak_rss_bytes(sort.id()).unwrap_or(0) >> 10);
+        std::thread::sleep(POLL_INTERVAL);
     }
     let status = sort.wait(LIMIT)?;
     let seconds = begun.elapsed().as_secs_f64();
@@ -61,13 +63,6 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
         ("peak_rss_mib".to_owned(), (peak_kib >> 10).into()),
         ("limit_by".to_owned(), how.into()),
     ]))
-}
-
-/// Returns a process's peak RSS in KiB.
-fn peak(id: u32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{id}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    line.trim().trim_end_matches(" kB").parse().ok()
 }
 
 /// A memory cgroup, removed on drop.

@@ -6,12 +6,7 @@ mod processes;
 mod scale;
 mod side_by_side;
 
-use super::Item;
-use std::time::Duration;
-
-const fn minutes(count: u64) -> Duration {
-    Duration::from_secs(60 * count)
-}
+use super::{Item, minutes};
 
 pub static ITEMS: [Item; 11] = [
     Item {

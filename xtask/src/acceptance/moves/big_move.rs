@@ -5,13 +5,13 @@
 //! client may see an error.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::resp::{Client, Reply};
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::mixed::{self, Mixed};
 use super::shards::{await_quiet, cluster_command_within, slots_of};
-use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::load::Load;
 use crate::acceptance::metrics::{Histogram, largest_gauge};
@@ -198,11 +198,11 @@ fn fill(client: &mut Client, tags: &[String], count: usize) -> Result<()> {
     for first in (0..count).step_by(BATCH) {
         let batch = first..count.min(first + BATCH);
         for number in batch.clone() {
-            client.add(&[b"SET", fill_key(tags, number).as_bytes(), &fill_value(number)]);
+            client.queue(&[b"SET", fill_key(tags, number).as_bytes(), &fill_value(number)]);
         }
-        client.send()?;
+        client.flush()?;
         for number in batch {
-            let reply = client.reply()?;
+            let reply = client.read_reply()?;
             ensure!(reply.is_ok(), "SET of value {number} answered {reply:?}");
         }
     }

@@ -3,11 +3,11 @@
 //! Like a stock client, it fetches the slot map, follows `MOVED` and backs off on `TRYAGAIN`.
 
 use anyhow::{Context as _, Result, bail};
+use kontiki_testkit::resp::{Client, Reply};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::wait;
 
 /// Redirection limit, as in redis-py.
@@ -73,10 +73,10 @@ impl ClusterClient {
             };
             for command in commands {
                 let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
-                client.add(&words);
+                client.queue(&words);
             }
-            client.send()?;
-            let replies = commands.iter().map(|_| client.reply());
+            client.flush()?;
+            let replies = commands.iter().map(|_| client.read_reply());
             let replies = replies.collect::<std::io::Result<Vec<Reply>>>()?;
             match refused(&replies) {
                 None => return Ok(replies),

@@ -4,6 +4,7 @@
 //! for the failover.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::resp::{Client, Reply};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -13,7 +14,6 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use super::shards::{await_quiet, slots_of};
-use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::{Context, Figures, wait};
 

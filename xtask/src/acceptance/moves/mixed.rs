@@ -3,6 +3,7 @@
 //! are cluster-aware.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::resp::{Client, Reply};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +11,6 @@ use std::thread::JoinHandle;
 
 use super::cluster_client::ClusterClient;
 use super::shards::slots_of;
-use crate::acceptance::client::{Client, Reply};
 
 /// Number of clients. Together with the common workload, there are 32.
 pub const CLIENTS: usize = 16;

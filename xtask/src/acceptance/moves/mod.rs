@@ -15,12 +15,7 @@ pub(super) mod shards;
 mod side_by_side;
 mod transactions;
 
-use super::{Item, metrics};
-use std::time::Duration;
-
-const fn minutes(count: u64) -> Duration {
-    Duration::from_secs(60 * count)
-}
+use super::{Item, metrics, minutes};
 
 pub static ITEMS: [Item; 10] = [
     Item {

@@ -5,13 +5,13 @@
 //! up. Clients of a stopping node fail over; all others must see no errors.
 
 use anyhow::{Result, ensure};
+use kontiki_testkit::resp::Reply;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use super::load_generators::{Running, Stock, native};
 use super::shards::{cluster_command, masters};
-use crate::acceptance::client::Reply;
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::dataset::{Data, fill};
 use crate::acceptance::load::{Disturbance, Load};

@@ -1,11 +1,11 @@
 //! Helpers for inspecting and migrating the slots of a sharded cluster.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_testkit::resp::{Client, Reply};
 use serde::Deserialize;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::{Context, wait};
 use crate::program::Program;

@@ -7,13 +7,8 @@ mod seeds;
 mod speed;
 mod timeline;
 
-use super::Item;
+use super::{Item, minutes};
 pub(super) use seeds::number_behind;
-use std::time::Duration;
-
-const fn minutes(count: u64) -> Duration {
-    Duration::from_secs(60 * count)
-}
 
 pub static ITEMS: [Item; 6] = [
     Item {

@@ -1,12 +1,12 @@
 //! Full disk on all nodes. Each node gets a small tmpfs, which an unrelated file then fills.
 
 use anyhow::{Context as _, Result, ensure};
+use kontiki_testkit::resp::Reply;
 use serde_json::{Value, json};
 use std::io::Write as _;
 use std::path::PathBuf;
 
 use super::{PATIENCE, await_check, key, value, write};
-use crate::acceptance::client::Reply;
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::moves::shards::cluster_command_within;
 use crate::acceptance::{Context, Skip, wait};

@@ -1,13 +1,13 @@
 //! Wiped and swapped data directories.
 
 use anyhow::{Result, ensure};
+use kontiki_testkit::resp::Reply;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     PATIENCE, await_check, check_tolerance, readmit, refusal, small_cluster, without_paths, write,
 };
-use crate::acceptance::client::Reply;
 use crate::acceptance::cluster::{Cluster, free_base_port};
 use crate::acceptance::moves::shards::cluster_command_within;
 use crate::acceptance::{Context, wait};

@@ -6,11 +6,11 @@ mod lost_directories;
 mod read_only;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_testkit::resp::{Client, Reply};
 use serde_json::{Map, Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::acceptance::client::{Client, Reply};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::moves::shards::cluster_command_within;
 use crate::acceptance::{Context, Figures, Skip, wait};

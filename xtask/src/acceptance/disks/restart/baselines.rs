@@ -1,8 +1,9 @@
 //! Baselines for the restart benchmark: three etcd nodes, and one Redis with `appendfsync always`.
 
 use anyhow::{Context as _, Result, ensure};
-use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use kontiki_testkit::http::Connection;
+use kontiki_testkit::ports::free_address;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -14,10 +15,6 @@ use crate::program::{Group, Program};
 /// Keys per etcd transaction.
 const KEYS_AT_ONCE: u64 = 64;
 const ANSWER_MAX: Duration = Duration::from_secs(20);
-
-fn free_address() -> Result<SocketAddr> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?)
-}
 
 /// Drops the process groups, which sends SIGKILL and waits for them to exit.
 fn kill_all(groups: &mut Vec<Group>) {
@@ -122,7 +119,7 @@ impl Servers for Etcd {
 }
 
 fn write(address: SocketAddr, data: Data, own: &[u64]) -> Result<()> {
-    let mut stream = connect(address).context("no connection to etcd")?;
+    let mut connection = Connection::open(address, ANSWER_MAX).context("cannot connect to etcd")?;
     for batch in own.chunks(KEYS_AT_ONCE as usize) {
         let puts = batch.iter().map(|&number| {
             let (key, value) = (key(number), value(number, data.value_bytes));
@@ -131,7 +128,7 @@ fn write(address: SocketAddr, data: Data, own: &[u64]) -> Result<()> {
             })
         });
         let body = serde_json::json!({ "success": puts.collect::<Vec<_>>() }).to_string();
-        let answer = post(&mut stream, "/v3/kv/txn", &body).context("etcd does not answer")?;
+        let answer = post(&mut connection, "/v3/kv/txn", &body)?;
         ensure!(answer["succeeded"] == true, "etcd answered {answer}");
     }
     Ok(())
@@ -140,67 +137,18 @@ fn write(address: SocketAddr, data: Data, own: &[u64]) -> Result<()> {
 /// Reads a key. etcd reads are linearizable by default.
 fn read_etcd(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
     let body = serde_json::json!({ "key": base64(key.as_bytes()) }).to_string();
-    let answer = post(&mut connect(address)?, "/v3/kv/range", &body)?;
+    let answer =
+        post(&mut Connection::open(address, ANSWER_MAX).ok()?, "/v3/kv/range", &body).ok()?;
     answer["header"]["revision"].as_str()?;
     let value = answer["kvs"][0]["value"].as_str().unwrap_or_default();
     from_base64(value)
 }
 
-fn connect(address: SocketAddr) -> Option<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
-    stream.set_read_timeout(Some(ANSWER_MAX)).ok()?;
-    stream.set_nodelay(true).ok()?;
-    Some(stream)
-}
-
-/// Sends a `POST` and returns the JSON body if the status is 200.
-fn post(stream: &mut TcpStream, path: &str, body: &str) -> Option<serde_json::Value> {
-    let length = body.len();
-    let request =
-        format!("POST {path} HTTP/1.1\r\nHost: etcd\r\nContent-Length: {length}\r\n\r\n{body}");
-    stream.write_all(request.as_bytes()).ok()?;
-    let mut said = Vec::new();
-    let mut piece = [0; 16 << 10];
-    loop {
-        let head = said.windows(4).position(|end| end == b"\r\n\r\n");
-        if let Some(head) = head {
-            let text = std::str::from_utf8(&said[..head]).ok()?.to_ascii_lowercase();
-            if !text.starts_with("http/1.1 200") {
-                return None;
-            }
-            let body = &said[head + 4..];
-            let whole = match text.lines().find_map(|line| line.strip_prefix("content-length:")) {
-                Some(length) => body.get(..length.trim().parse().ok()?).map(<[u8]>::to_vec),
-                // Large responses use chunked encoding.
-                None => unchunked(body)?,
-            };
-            if let Some(body) = whole {
-                return serde_json::from_slice(&body).ok();
-            }
-        }
-        let count = stream.read(&mut piece).ok().filter(|count| *count > 0)?;
-        said.extend_from_slice(&piece[..count]);
-    }
-}
-
-/// Decodes a chunked body (RFC 9112, section 7.1). Returns `Some(None)` if it is incomplete and
-/// `None` if it is malformed.
-fn unchunked(mut body: &[u8]) -> Option<Option<Vec<u8>>> {
-    let mut whole = Vec::new();
-    loop {
-        let Some(end) = body.windows(2).position(|end| end == b"\r\n") else { return Some(None) };
-        let length = usize::from_str_radix(std::str::from_utf8(&body[..end]).ok()?, 16).ok()?;
-        let begins = end + 2;
-        let Some(chunk) = body.get(begins..begins + length) else { return Some(None) };
-        if body.len() < begins + length + 2 {
-            return Some(None);
-        }
-        if length == 0 {
-            return Some(Some(whole));
-        }
-        whole.extend_from_slice(chunk);
-        body = &body[begins + length + 2..];
-    }
+/// Sends a `POST` and returns the JSON body of a successful response.
+fn post(connection: &mut Connection, path: &str, body: &str) -> Result<serde_json::Value> {
+    let response = connection.post(path, body)?;
+    ensure!(response.status == 200, "etcd returned {response:?}");
+    Ok(serde_json::from_str(&response.body)?)
 }
 
 const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -246,15 +194,5 @@ mod tests {
             assert_eq!(from_base64(text), Some(bytes.as_bytes().to_vec()));
         }
         assert_eq!(from_base64("Zm9*"), None);
-    }
-
-    #[test]
-    fn chunks_are_put_together() {
-        let whole = b"3\r\nkon\r\n4\r\ntiki\r\n0\r\n\r\n";
-        assert_eq!(unchunked(whole), Some(Some(b"kontiki".to_vec())));
-        for end in 0..whole.len() {
-            assert_eq!(unchunked(&whole[..end]), Some(None), "the first {end} bytes");
-        }
-        assert_eq!(unchunked(b"no\r\n"), None);
     }
 }
