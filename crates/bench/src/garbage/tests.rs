@@ -1,5 +1,7 @@
 use std::net::TcpListener;
 
+use kontiki_testkit::ports::free_address;
+
 use super::*;
 use crate::testing::RespServer;
 
@@ -46,8 +48,7 @@ fn a_server_that_lies_is_found_out() {
 
 #[test]
 fn without_a_server_there_is_an_error() {
-    let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    let free = free.expect("a free port").to_string();
+    let free = free_address().expect("a free port").to_string();
     let error = run_garbage(&GarbageOptions::new(&free, &free, 1, 1)).expect_err("nobody is there");
     assert!(error.to_string().starts_with(&format!("cannot use {free}")), "{error}");
 }

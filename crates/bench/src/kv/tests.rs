@@ -1,7 +1,11 @@
 use std::collections::HashMap;
+use std::net::TcpStream;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_testkit::ports::free_address;
+use kontiki_testkit::wait;
 use tonic::{Request, Response, Status};
 
 use super::etcd::proto::kv_server::{Kv, KvServer};
@@ -75,9 +79,7 @@ fn error_replies_are_counted_and_the_first_is_kept() {
 
 #[test]
 fn without_a_server_there_is_an_error() {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = listener.local_addr().expect("bound").to_string();
-    drop(listener);
+    let address = free_address().expect("a free port").to_string();
     for target in Target::ALL {
         let error = run_kv(&options(target, address.clone())).expect_err("nobody is there");
         assert!(error.to_string().starts_with(&format!("cannot use {address}")), "{error}");
@@ -136,17 +138,14 @@ impl Kv for Etcd {
 #[test]
 fn etcd_is_called_by_grpc() {
     let etcd = Etcd::default();
-    let address = std::net::TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
-    let address = address.expect("a free port");
+    let address = free_address().expect("a free port");
     let service = KvServer::new(etcd.clone());
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let server = tonic::transport::Server::builder().add_service(service);
         runtime.expect("a runtime").block_on(server.serve(address))
     });
-    while std::net::TcpStream::connect(address).is_err() {
-        std::thread::yield_now();
-    }
+    wait::until("etcd to listen", Duration::from_secs(60), || TcpStream::connect(address).ok());
     for pipeline in [1, 4] {
         let mut options = options(Target::Etcd, address.to_string());
         (options.read_share, options.pipeline, options.connections) = (0.5, pipeline, Some(2));

@@ -11,7 +11,7 @@ use kontiki_client::{Compare, Error, Op, OpResult, Options, Reply, Version};
 use kontiki_net::proto::kv_client::KvClient;
 use kontiki_net::proto::{CommandRequest, OpenSessionRequest, Session};
 
-use crate::support::cluster::{Cluster, folder};
+use crate::support::{Cluster, folder};
 
 /// Keys that belong to three different groups.
 const KEYS: [&str; 3] = ["a", "b", "c"];

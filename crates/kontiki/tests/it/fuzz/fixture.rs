@@ -10,7 +10,7 @@ use kontiki_types::DATABASES;
 use super::generator::Request;
 use super::session::{try_all, words};
 use super::values::KINDS;
-use crate::support::cluster::until;
+use crate::support::until;
 
 /// A canary string in every protected value of database 0.
 const CANARY_0: &str = "canary-0";

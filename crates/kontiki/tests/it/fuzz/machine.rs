@@ -14,7 +14,7 @@ use super::generator::{Request, request};
 use super::session::{abbreviated, words};
 use super::values::pick;
 use super::{fixture, grammar};
-use crate::support::harness::amount;
+use crate::support::amount;
 
 /// Requests after which the data is checked, and replaced by the fixture.
 const ROUND_REQUESTS: u64 = 1000;

@@ -31,8 +31,7 @@ use kontiki_kv::table::{Entry, Flag};
 use kontiki_resp::Reply;
 use kontiki_sim::random::Random;
 
-use crate::support::cluster::{Cluster, LIMIT, folder, until};
-use crate::support::harness::{amount, figure, is_full, kontiki};
+use crate::support::{Cluster, LIMIT, amount, figure, folder, is_full, kontiki, until};
 use fixture::{DEFAULT, RESTRICTED, Role};
 use generator::Request;
 use grammar::Grammar;

@@ -9,7 +9,7 @@ use kontiki_types::{SYSTEM_DATABASE, split_key};
 use super::generator::{Request, request};
 use super::grammar;
 use super::session::abbreviated;
-use crate::support::harness::amount;
+use crate::support::amount;
 
 /// Calls `check` with each generated request that parses in `database`.
 fn each_parsed(database: u8, check: impl Fn(&Request, Parsed)) {

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kontiki_resp::{Reply, ReplyLimits, ReplyParse, ReplyParser};
+use kontiki_testkit::resp;
 
 use super::generator::Request;
-use crate::support::cluster::LIMIT;
+use crate::support::LIMIT;
 
 /// Splits a line into a request.
 pub(super) fn words(line: &str) -> Request {
@@ -24,12 +25,7 @@ pub(super) fn exchange(
 ) -> io::Result<Vec<Reply>> {
     let mut out = Vec::new();
     for request in requests.iter().chain([&words("QUIT")]) {
-        write!(out, "*{}\r\n", request.len())?;
-        for arg in request {
-            write!(out, "${}\r\n", arg.len())?;
-            out.extend_from_slice(arg);
-            out.extend_from_slice(b"\r\n");
-        }
+        resp::encode(request, &mut out);
     }
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;

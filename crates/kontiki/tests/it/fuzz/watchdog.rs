@@ -1,15 +1,15 @@
 //! The observers of a fuzzed cluster: a memory watchdog and a bystander client.
 
-use std::fs;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kontiki_resp::Reply;
+use kontiki_testkit::procfs;
 
 use super::session::{exchange, words};
-use crate::support::cluster::{Cluster, LIMIT};
+use crate::support::{Cluster, LIMIT};
 
 /// The `memory` setting of each node.
 pub(super) const MEMORY_MIB: u64 = 512;
@@ -84,7 +84,7 @@ impl Watchdog {
     /// Reports a node that has exited. Kills and reports one above 1.5 times its `memory`, as a container would.
     fn nodes_are_well(&self, cluster: &Cluster) -> bool {
         for (place, node) in cluster.nodes.iter().enumerate() {
-            let Some(mib) = peak_mib(&node.pid) else {
+            let Some(mib) = procfs::peak_rss_bytes(node.pid).map(|bytes| bytes >> 20) else {
                 self.report(&format!("node {} has exited", place + 1));
                 return false;
             };
@@ -121,11 +121,4 @@ impl Watchdog {
             thread::sleep(INTERVAL);
         }
     }
-}
-
-/// Returns the peak resident set size of a process; `None` if it has exited.
-fn peak_mib(pid: &str) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? >> 10)
 }

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use super::process::Process;
+use kontiki_testkit::process::Process;
+use kontiki_testkit::procfs;
+
 use super::support::cluster::{LIMIT, MrCluster};
 use super::{kontiki, union, until};
 
@@ -33,12 +35,6 @@ fn running(folder: &Path) -> Vec<u32> {
     })
 }
 
-/// Returns whether a process exists and is not a zombie.
-fn lives(pid: u32) -> bool {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['Z', 'X']))
-}
-
 /// Returns whether this process, and thus its children, ignore SIGINT.
 fn ignores_interrupts() -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -47,7 +43,9 @@ fn ignores_interrupts() -> bool {
 }
 
 fn end_of(pids: &[u32]) {
-    until("the end of all commands", LIMIT, || (!pids.iter().any(|pid| lives(*pid))).then_some(()));
+    until("the end of all commands", LIMIT, || {
+        pids.iter().all(|pid| procfs::has_exited(*pid)).then_some(())
+    });
 }
 
 fn works(folder: &Path, arguments: &[&str]) {
@@ -178,7 +176,7 @@ fn a_worker_ends_its_commands() {
         if is_killed {
             cluster.workers[0].kill();
         } else {
-            cluster.workers[0].terminate();
+            cluster.workers[0].signal("TERM");
             assert!(cluster.workers[0].wait(LIMIT).success());
         }
         end_of(&pids);

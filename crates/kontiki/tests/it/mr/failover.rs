@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
+use kontiki_testkit::process::Process;
 use serde_json::Value;
 
-use super::process::Process;
 use super::store::Store;
 use super::support::cluster::{LIMIT, of_maps};
 use super::{figure, kontiki, nothing_half_written, sorted, union, until};
@@ -159,9 +159,9 @@ fn a_leader_that_comes_back_late_says_nothing_and_ends() {
     let mut setup = Setup::start(2, "3");
     let (run, expected) = setup.job("out");
     setup.done("maps", 5);
-    setup.candidates[0].process.stop();
+    setup.candidates[0].process.signal("STOP");
     setup.next_leader(&[0]);
-    setup.candidates[0].process.go_on();
+    setup.candidates[0].process.signal("CONT");
     let ended = setup.candidates[0].process.wait(LIMIT);
     let said = setup.candidates[0].process.stderr();
     assert!(!ended.success() && said.contains("has taken over"), "{said}");
@@ -177,7 +177,7 @@ fn a_leader_that_ends_is_followed_at_once() {
     let mut setup = Setup::start(2, "100");
     let (run, expected) = setup.job("out");
     setup.check("out", run, &expected);
-    setup.candidates[0].process.terminate();
+    setup.candidates[0].process.signal("TERM");
     assert!(setup.candidates[0].process.wait(LIMIT).success());
     setup.next_leader(&[0]);
     let status = setup.status().expect("a status");

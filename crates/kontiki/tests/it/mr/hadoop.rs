@@ -3,8 +3,10 @@
 use std::fs;
 use std::process::{Command, Output};
 
+use kontiki_testkit::skip::skipped;
+
 use super::{kontiki, sorted};
-use crate::redis::cluster_clients::{python, scripts, skipped};
+use crate::support::libraries::{python, scripts};
 
 /// An environment with a `hadoop` symlink to Kontiki and an empty HDFS.
 struct Machine(tempfile::TempDir);

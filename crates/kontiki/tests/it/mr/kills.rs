@@ -20,7 +20,7 @@ fn workers_killed_at_random() {
     let mut run = work.run(&cluster, "out");
     let mut kills = 0;
     // Bound the number of kills, so that the job finishes.
-    while run.process.ended().is_none() && kills < 30 {
+    while run.process.exit_status().is_none() && kills < 30 {
         thread::sleep(moment(amount(300, 600)));
         cluster.replace_worker(random(3) as usize);
         kills += 1;
@@ -72,10 +72,10 @@ fn a_worker_stopped_beyond_its_lease_reports_late() {
     let work = Work::new(cluster.root.path());
     let mut run = work.run(&cluster, "out");
     cluster.maps_done(1);
-    cluster.workers[0].stop();
+    cluster.workers[0].signal("STOP");
     thread::sleep(LEASE.mul_f64(1.6));
-    assert!(run.process.ended().is_none(), "the job was over before the worker came back");
-    cluster.workers[0].go_on();
+    assert!(run.process.exit_status().is_none(), "the job was over before the worker came back");
+    cluster.workers[0].signal("CONT");
     let report = work.check(&mut run);
     let lost = of_maps(&report, "lost") + report["reduces"]["lost"].as_u64().unwrap_or_default();
     assert!(lost > 0, "it was not missed: {report}");

@@ -9,7 +9,6 @@ mod kills;
 mod labs;
 mod machines;
 mod observability;
-mod process;
 #[cfg(feature = "s3")]
 mod s3;
 mod slowdown;
@@ -21,9 +20,10 @@ mod words;
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
-use crate::support::harness::{amount, figure, is_full, kontiki};
+use kontiki_testkit::wait::until;
+
+use crate::support::{amount, figure, is_full, kontiki};
 
 /// Returns an unseeded random number below `end`. These tests kill real processes, so runs are not
 /// reproducible anyway.
@@ -31,18 +31,6 @@ fn random(end: u64) -> u64 {
     let mut hasher = RandomState::new().build_hasher();
     hasher.write_u64(end);
     hasher.finish() % end.max(1)
-}
-
-/// Polls until `ask` returns a value. Panics after `limit`.
-fn until<T>(what: &str, limit: Duration, mut ask: impl FnMut() -> Option<T>) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(begun.elapsed() < limit, "waited {limit:?} in vain for {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
 }
 
 /// Returns the lines of all `mr-out-*` files in a directory, sorted in byte order.

@@ -1,12 +1,12 @@
 //! Job observability: commands' stderr, attempt timelines and hints.
 
 use std::fs;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use super::process::Process;
+use kontiki_testkit::http::{self, Response};
+use kontiki_testkit::process::Process;
+
 use super::support::cluster::LIMIT;
 use super::{kontiki, until};
 
@@ -22,12 +22,8 @@ fn said(done: &Output) -> String {
 }
 
 /// Fetches one of the coordinator's HTTP pages.
-fn page(address: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(address).expect("it listens");
-    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("written");
-    let mut page = String::new();
-    stream.read_to_string(&mut page).expect("text");
-    page
+fn page(address: &str, path: &str) -> Response {
+    http::get(address, path, LIMIT).expect("a response")
 }
 
 #[test]
@@ -70,12 +66,12 @@ fn attempts_and_what_they_said_are_shown() {
     assert!(done.status.success(), "{}", said(&done));
     assert!(said(&done).contains("`kontiki mr cat out` prints the output"), "{}", said(&done));
 
-    let all = page(&http, "/");
+    let all = page(&http, "/").body;
     let id = all.split("/jobs/").nth(1).and_then(|rest| rest.split('"').next()).expect("a link");
-    let one = page(&http, &format!("/jobs/{id}"));
+    let one = page(&http, &format!("/jobs/{id}")).body;
     assert!(one.contains("&lt;b&gt;half&lt;/b&gt; of it") && !one.contains("<b>half"), "{one}");
     assert!(one.contains("exit status: 7") && one.contains("class=\"line\""), "{one}");
-    assert!(page(&http, "/jobs/0-1").starts_with("HTTP/1.0 404"));
+    assert_eq!(page(&http, "/jobs/0-1").status, 404);
     let status = said(&mr(folder, &["status", id, "--coordinator", &url]));
     for expect in [": failed, from ", ": done, from ", "    <b>half</b> of it\n", "of reduce 0"] {
         assert!(status.contains(expect), "no {expect} in {status}");

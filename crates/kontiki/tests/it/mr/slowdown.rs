@@ -4,9 +4,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kontiki_testkit::process::Process;
 use serde_json::Value;
 
-use super::process::Process;
 use super::support::cluster::{LIMIT, MrCluster, of_maps};
 use super::support::job::Work;
 use super::{amount, figure, is_full};
@@ -48,9 +48,9 @@ fn a_kill_costs_little() {
 
 /// Throttles a process to a 10% duty cycle with SIGSTOP and SIGCONT, for one period.
 fn slow_down(process: &Process) {
-    process.stop();
+    process.signal("STOP");
     thread::sleep(Duration::from_millis(45));
-    process.go_on();
+    process.signal("CONT");
     thread::sleep(Duration::from_millis(5));
 }
 
@@ -64,7 +64,7 @@ fn a_slow_worker_costs_little() {
         even.push(seconds(&work.check(&mut work.run(&cluster, &format!("even-{round}")))));
         let mut run = work.run(&cluster, &format!("slow-{round}"));
         let begun = Instant::now();
-        while run.process.ended().is_none() && begun.elapsed() < LIMIT {
+        while run.process.exit_status().is_none() && begun.elapsed() < LIMIT {
             slow_down(&cluster.workers[0]);
         }
         let report = work.check(&mut run);

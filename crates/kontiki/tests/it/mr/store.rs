@@ -7,19 +7,19 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use kontiki_client::{Op, Options, blocking::Client};
+use kontiki_testkit::cluster::LocalCluster;
+use kontiki_testkit::process::Process;
 use kontiki_types::Slot;
-use rustix::process::{Pid, Signal, kill_process};
 
-use super::process::Process;
 use super::support::cluster::{LIMIT, MrCluster, of_maps};
 use super::{figure, kontiki, sorted, union, until};
 
 /// A three-node store on loopback.
 pub(super) struct Store {
-    pub(super) _process: Process,
+    cluster: LocalCluster,
     /// gRPC addresses of the nodes.
     pub(super) addresses: Vec<String>,
-    pids: Vec<i32>,
+
     pub(super) client: Client,
 }
 
@@ -40,21 +40,10 @@ impl Store {
         command.args(["up", "--base-port", "0", "--memory", "16MiB", "--config"]);
         command.arg(config).arg("--dir").arg(folder.join("store"));
         command.args(["--groups", &groups.to_string()]);
-        let process = Process::start(command, &folder.join("store-log"));
-        // Parse lines of `node 1  pid 7  resp HOST:PORT  grpc HOST:PORT  http HOST:PORT`.
-        let nodes: Vec<(String, i32)> = until("the store", LIMIT, || {
-            let said = process.stdout();
-            let after = |line: &str, name: &str| {
-                let mut words = line.split_whitespace().skip_while(|word| *word != name);
-                words.nth(1).map(str::to_owned)
-            };
-            let node = |line| Some((after(line, "grpc")?, after(line, "pid")?.parse().ok()?));
-            let nodes: Vec<_> = said.lines().filter_map(node).collect();
-            (nodes.len() == 3).then_some(nodes)
-        });
-        let (addresses, pids): (Vec<String>, _) = nodes.into_iter().unzip();
+        let cluster = LocalCluster::launch(Process::start(command, &folder.join("store-log")));
+        let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.grpc.clone()).collect();
         let client = Client::connect(&addresses, options).expect("a client");
-        Self { _process: process, addresses, pids, client }
+        Self { cluster, addresses, client }
     }
 
     /// Returns a URL that lists all nodes, starting with `first`.
@@ -325,14 +314,14 @@ fn keys_are_those_of_one_attempt(groups: u32) {
         command.args(["--output", &store.url(0, &key_of("")), "--coordinator", &cluster.url()]);
         let mut run = Process::start(command, &cluster.path(&format!("run-{name}")));
         until("an output to be begun", LIMIT, || {
-            assert!(run.ended().is_none(), "{name}: {}", run.stderr());
+            assert!(run.exit_status().is_none(), "{name}: {}", run.stderr());
             value(first)
         });
         // The worker that was added in the previous round.
         let writer = round;
         match name {
             "killed" => cluster.workers[writer].kill(),
-            _ => cluster.workers[writer].stop(),
+            _ => cluster.workers[writer].signal("STOP"),
         }
         assert_eq!(value(last), None, "it was cut off before the end");
         let cut_off = value(first).expect("it was begun");
@@ -344,7 +333,7 @@ fn keys_are_those_of_one_attempt(groups: u32) {
         if name == "stopped" {
             let known = |cluster: &MrCluster| cluster.job().map(|job| job["running"].clone());
             let before = known(&cluster);
-            cluster.workers[writer].go_on();
+            cluster.workers[writer].signal("CONT");
             std::thread::sleep(Duration::from_secs(2));
             figure("running_before_and_after", format!("{before:?} {:?}", known(&cluster)));
         }
@@ -444,7 +433,7 @@ fn a_job_whose_view_is_gone_fails_and_says_why() {
     command.args(["--input", &store.url(0, "in/"), "--output"]).arg(&output);
     let mut run = Process::start(command, &folder.path().join("run-log"));
     until("a map to begin", LIMIT, || folder.path().join("begun").exists().then_some(()));
-    kill_process(Pid::from_raw(store.pids[0]).expect("a process"), Signal::KILL).expect("killed");
+    store.cluster.nodes[0].signal("KILL");
     assert!(!run.wait(LIMIT).success());
     let said = run.stderr();
     assert!(said.contains("as of index") && said.contains(&store.addresses[0]), "{said}");

@@ -10,8 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use crate::support::cluster::{Client, Cluster, folder};
-use crate::support::harness::{amount, figure, kontiki};
+use crate::support::{Client, Cluster, amount, figure, folder, kontiki};
 
 /// Number of clients that write the keys and read them back.
 const CLIENTS: usize = 8;

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use crate::support::harness::kontiki;
+use crate::support::kontiki;
 
 /// Simulates `kontiki … | head` after `head` has exited.
 #[test]

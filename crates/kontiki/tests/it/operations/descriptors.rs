@@ -3,10 +3,11 @@
 
 use std::net::TcpStream;
 
+use kontiki_testkit::cluster::Node;
+use kontiki_testkit::http;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::cluster::{Client, Cluster, Node, folder, until};
-use crate::support::harness::amount;
+use crate::support::{Client, Cluster, LIMIT, amount, folder, is_full, until};
 
 const VALUE_BYTES: usize = 20_000;
 
@@ -49,14 +50,9 @@ fn few_files(files: usize, groups: u32, connections: usize, keys: usize) {
     }
     // The HTTP port must respond regardless of the number of idle connections.
     let ready = until("an answer of the HTTP port", || {
-        use std::io::{Read, Write};
-        let mut stream = TcpStream::connect(&cluster.nodes[0].http).ok()?;
-        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").ok()?;
-        let mut said = String::new();
-        stream.read_to_string(&mut said).ok()?;
-        Some(said)
+        http::get(&cluster.nodes[0].http, "/readyz", LIMIT).ok()
     });
-    assert!(ready.starts_with("HTTP/1.0 200"), "{ready}");
+    assert_eq!(ready.status, 200, "{ready:?}");
     cluster.kill_all();
     drop(silent);
 
@@ -88,7 +84,7 @@ fn nothing_is_lost_with_256_descriptors() {
 #[test]
 fn nothing_is_lost_with_1024_descriptors() {
     // In the small form, the other test covers this.
-    if crate::support::harness::is_full() {
+    if is_full() {
         few_files(1024, 300, 1100, 10_000);
     }
 }

@@ -5,7 +5,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::cluster::{Client, Cluster, folder, until};
+use kontiki_testkit::skip::report_skip;
+
+use crate::support::{Client, Cluster, folder, until};
 
 /// Small enough to fill quickly. The node reserves a sixteenth for deletions, which is enough for
 /// this test's deletions and the resulting state.
@@ -62,7 +64,7 @@ fn fill(client: &mut Client) -> usize {
 fn on_a_full_disk_deletions_and_a_start_succeed_and_writes_come_back() {
     let (_root, dir) = folder();
     let Some(disk) = SmallDisk::mount(&dir.join("disk")) else {
-        crate::support::harness::report_skip("a small disk can be mounted only by root");
+        report_skip("a small disk can be mounted only by root");
         return;
     };
     let data = disk.0.join("data");

@@ -7,14 +7,16 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use kontiki_testkit::cluster::LocalCluster;
+use kontiki_testkit::process::Process;
+use kontiki_testkit::skip::skipped;
 use tempfile::TempDir;
 
-use crate::support::harness::kontiki;
+use crate::support::kontiki;
 
 #[test]
 fn readme() {
@@ -29,7 +31,7 @@ fn tutorial() {
 /// Runs every command of a page, in order.
 fn follow(page: &str) {
     if Command::new("redis-cli").arg("--version").stdout(Stdio::null()).status().is_err() {
-        return crate::support::harness::skipped("redis-cli is not installed");
+        return skipped("redis-cli is not installed");
     }
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let text = fs::read_to_string(root.join(page)).expect("the page");
@@ -71,9 +73,12 @@ fn examples(text: &str) -> Vec<Example> {
 
 /// A simulated reader, who follows a page in a directory that looks like a clone.
 struct Reader {
+    /// Declared first, so that it stops before its directory is removed.
+    cluster: Option<LocalCluster>,
     folder: TempDir,
+    /// The output of `kontiki up`, outside of the directory that the commands see.
+    logs: TempDir,
     program: PathBuf,
-    up: Option<Child>,
     /// Maps the page's ports and PIDs to the actual ones.
     numbers: BTreeMap<String, String>,
     /// The PID of the last node.
@@ -85,7 +90,15 @@ impl Reader {
         let folder = tempfile::tempdir().expect("a folder");
         symlink(root.join("docs"), folder.path().join("docs")).expect("a link");
         let program = kontiki();
-        Reader { folder, program, up: None, numbers: BTreeMap::new(), pid: String::new() }
+        let logs = tempfile::tempdir().expect("a folder");
+        Reader {
+            cluster: None,
+            folder,
+            logs,
+            program,
+            numbers: BTreeMap::new(),
+            pid: String::new(),
+        }
     }
 
     /// Runs a command, and returns its stdout and stderr.
@@ -112,26 +125,13 @@ impl Reader {
 
     /// Stops any running cluster, starts a new one, and records its ports.
     fn up(&mut self, arguments: &str, expected: &str) -> String {
-        self.stop();
-        let mut up = Command::new(&self.program)
-            .arg("up")
-            .args(arguments.split_whitespace())
-            .args(["--base-port", "0"])
-            .current_dir(self.folder.path())
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .expect("it starts");
-        let lines = BufReader::new(up.stdout.take().expect("a pipe")).lines();
-        self.up = Some(up);
-        let mut said = String::new();
-        for line in lines {
-            let line = line.expect("text");
-            said = said + &line + "\n";
-            if line.starts_with("ready") {
-                break;
-            }
-        }
+        self.cluster = None;
+        let mut command = Command::new(&self.program);
+        command.arg("up").args(arguments.split_whitespace()).args(["--base-port", "0"]);
+        command.current_dir(self.folder.path());
+        // SIGINT simulates Ctrl-C.
+        let up = Process::start(command, &self.logs.path().join("up")).with_drop_signal("INT");
+        let said = self.cluster.insert(LocalCluster::launch(up)).up.stdout();
         for (written, real) in expected.lines().zip(said.lines()) {
             let pairs = numbers(written).into_iter().zip(numbers(real));
             self.numbers.extend(pairs.filter(|(written, _)| written.len() > 3));
@@ -140,13 +140,6 @@ impl Reader {
             }
         }
         said
-    }
-
-    fn stop(&mut self) {
-        let Some(mut up) = self.up.take() else { return };
-        // Simulate Ctrl-C.
-        let _ = Command::new("kill").args(["-INT", &up.id().to_string()]).status();
-        let _ = up.wait();
     }
 
     /// Substitutes the actual ports and PIDs into text from the page.
@@ -161,12 +154,6 @@ impl Reader {
             rest = &rest[end..];
         }
         out + rest
-    }
-}
-
-impl Drop for Reader {
-    fn drop(&mut self) {
-        self.stop();
     }
 }
 

@@ -11,10 +11,12 @@ use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use crate::support::cluster::{Client, folder, until};
-use crate::support::harness::{figure, is_full, kontiki};
+use kontiki_testkit::process::{Process, tail};
+use kontiki_testkit::skip::skipped;
+
+use crate::support::{Client, figure, folder, is_full, kontiki, until};
 
 const CALLS: [(&str, i32); 9] = [
     ("open", 1),
@@ -103,30 +105,29 @@ enum When {
 /// An strace process that fails all renames. The engine's renames bypass libc, so the library
 /// cannot intercept them.
 struct Tracer {
-    strace: Child,
+    strace: Process,
     out: PathBuf,
 }
 
 impl Tracer {
     fn new(process: u32, error: &str, out: PathBuf) -> Option<Self> {
         const RENAMES: &str = "rename,renameat,renameat2";
-        let strace = Command::new("strace")
+        let mut strace = Command::new("strace");
+        strace
             .args(["-f", "-q", "-e", &format!("trace={RENAMES}")])
             .args(["-e", &format!("inject={RENAMES}:error={error}")])
             .args(["-p", &process.to_string(), "-o"])
             .arg(&out)
-            .stderr(Stdio::null())
-            .spawn();
-        let Ok(strace) = strace else {
-            assert!(!is_ci(), "there is no strace");
-            eprintln!("not tried: there is no `strace` to make renames fail");
+            .stderr(Stdio::null());
+        let Ok(strace) = Process::spawn(&mut strace) else {
+            skipped("strace is not installed, so renames do not fail");
             return None;
         };
         let mut tracer = Self { strace, out };
         until("the tracer", || {
             let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
             let is_there = !status.contains("TracerPid:\t0\n");
-            let has_ended = !matches!(tracer.strace.try_wait(), Ok(None));
+            let has_ended = !tracer.strace.is_running();
             (is_there || has_ended).then_some(())
         });
         Some(tracer)
@@ -138,23 +139,9 @@ impl Tracer {
     }
 }
 
-impl Drop for Tracer {
-    fn drop(&mut self) {
-        let _ = self.strace.kill();
-        let _ = self.strace.wait();
-    }
-}
-
 struct Node {
-    process: Child,
+    process: Process,
     address: Option<String>,
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
 }
 
 impl Tried {
@@ -165,7 +152,8 @@ impl Tried {
     /// Starts a node on the directory. It may exit before it listens.
     fn start(&self) -> Node {
         let log = File::options().create(true).append(true).open(self.dir.join("log"));
-        let mut process = Command::new(kontiki())
+        let mut command = Command::new(kontiki());
+        command
             .args(["node", "--id", "1", "--bootstrap", "--memory", "64MiB"])
             .args(["--log-keep", "1MiB", "--segment-bytes", "1MiB", "--entry-bytes-max", "512KiB"])
             .args(["--listen", "127.0.0.1:0", "--listen-grpc", "127.0.0.1:0"])
@@ -175,11 +163,10 @@ impl Tried {
             .env("KONTIKI_TEST_FAULTS", self.dir.join("plan"))
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
-            .stderr(log.expect("a log"))
-            .spawn()
-            .expect("it starts");
+            .stderr(log.expect("a log"));
+        let mut process = Process::spawn(&mut command).expect("it starts");
         let mut line = String::new();
-        let out = process.stdout.take().expect("a pipe");
+        let out = process.child_mut().stdout.take().expect("a pipe");
         BufReader::new(out).read_line(&mut line).expect("text");
         let address = line.split_whitespace().nth(2).map(str::to_owned);
         Node { process, address }
@@ -270,9 +257,7 @@ impl Tried {
     }
 
     fn log(&self) -> String {
-        let text = fs::read_to_string(self.dir.join("log")).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(40)..].join("\n")
+        tail(&fs::read_to_string(self.dir.join("log")).unwrap_or_default(), 40)
     }
 }
 
@@ -302,12 +287,7 @@ fn use_it(known: &mut Known, client: &mut Client, writes: usize) -> bool {
     true
 }
 
-/// Returns whether this is CI, where missing tools are an error.
-fn is_ci() -> bool {
-    std::env::var_os("CI").is_some_and(|ci| ci == "true")
-}
-
-/// Builds the injection library. Returns `None` without a C compiler, except in CI.
+/// Builds the injection library. Returns `None` without a C compiler.
 fn library(dir: &Path) -> Option<PathBuf> {
     let (source, library) = (dir.join("file_errors.c"), dir.join("file_errors.so"));
     fs::write(&source, include_str!("file_errors.c")).expect("room");
@@ -317,7 +297,7 @@ fn library(dir: &Path) -> Option<PathBuf> {
         .arg("-ldl")
         .status();
     let is_built = cfg!(target_os = "linux") && built.is_ok_and(|status| status.success());
-    assert!(is_built || !is_ci(), "cc cannot build the library that makes calls fail");
+
     is_built.then_some(library)
 }
 
@@ -325,8 +305,7 @@ fn library(dir: &Path) -> Option<PathBuf> {
 fn calls_on_files_that_fail_lose_nothing() {
     let (_root, dir) = folder();
     let Some(library) = library(&dir) else {
-        eprintln!("not tried: there is no `cc` to build the library that makes calls fail");
-        return;
+        return skipped("cc cannot build the fault injection library");
     };
     let plan = Plan::new(&dir.join("plan"));
     let mut tried = Tried { dir, library, plan, known: Known::default() };

@@ -13,18 +13,12 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use crate::operations::upgrade::Release;
-use crate::support::cluster::{Client, Cluster, folder, until};
-use crate::support::harness::kontiki;
+use crate::support::{Client, Cluster, Release, folder, golden, kontiki, until};
 
 /// The segment size recorded in the segment headers (docs/formats/log.md).
 const SEGMENT: u64 = 64 << 20;
 /// 1 January 2100.
 const FAR: &str = "4102444800000";
-
-pub(crate) fn golden(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
-}
 
 fn is_segment(file: &Path) -> bool {
     file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("segment-"))

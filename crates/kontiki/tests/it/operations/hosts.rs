@@ -4,14 +4,16 @@
 //! small form uses 127.0.0.1, 127.0.0.2 and 127.0.0.3.
 
 use std::fs::{self, File};
-use std::hash::{BuildHasher, RandomState};
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
+use kontiki_testkit::ports;
+use kontiki_testkit::process::Process;
+use kontiki_testkit::skip::skipped;
 use tempfile::TempDir;
 
-use crate::support::cluster::{LIMIT, until};
-use crate::support::harness::{is_full, kontiki};
+use crate::support::{LIMIT, is_full, kontiki, until};
 
 /// Returns the page's code blocks in the given language, in order.
 fn blocks(kind: &str) -> Vec<String> {
@@ -44,7 +46,7 @@ struct Host {
     /// The name of its network namespace, in the full form.
     network: Option<String>,
     folder: PathBuf,
-    node: Option<Child>,
+    node: Option<Process>,
 }
 
 impl Host {
@@ -93,19 +95,16 @@ impl Host {
         let mut command = self.command(&kontiki());
         command.args(["node", "--config"]).arg(self.file()).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("a log"));
-        self.node = Some(command.spawn().expect("it starts"));
+        self.node = Some(Process::spawn(&mut command).expect("it starts").with_drop_signal("TERM"));
     }
 
     fn signal(&self, signal: &str) {
-        let node = self.node.as_ref().expect("it runs");
-        succeeds(Command::new("kill").args([signal, &node.id().to_string()]));
+        self.node.as_ref().expect("it runs").signal(signal);
     }
 
+    /// Shuts the node down gracefully.
     fn stop(&mut self) {
-        if let Some(mut node) = self.node.take() {
-            let _ = Command::new("kill").arg(node.id().to_string()).status();
-            let _ = node.wait();
-        }
+        self.node = None;
     }
 
     fn log(&self) -> String {
@@ -115,7 +114,7 @@ impl Host {
     /// Sends SIGHUP, and returns the resulting log line.
     fn reload(&self) -> String {
         let before = self.log().len();
-        self.signal("-HUP");
+        self.signal("HUP");
         until("a line about SIGHUP", || {
             let log = self.log();
             let line = log[before..].lines().find(|line| line.contains("SIGHUP: "))?;
@@ -142,17 +141,10 @@ struct Hosts {
     _root: TempDir,
 }
 
-/// Returns a base port whose derived ports are also free. They are below the ephemeral range, so no
-/// outgoing connection takes one before a node binds it.
+/// Returns a base port whose derived ports are also free.
 fn free_ports() -> u16 {
-    let random = RandomState::new();
-    let is_free = |port| {
-        (1..=3).all(|host| std::net::TcpListener::bind((format!("127.0.0.{host}"), port)).is_ok())
-    };
-    let mut ports =
-        (0..1000_u32).map(|attempt| 10_240 + (random.hash_one(attempt) % 22_000) as u16);
-    let is_base = |port: &u16| [0, 100, 200, 400].iter().all(|above| is_free(port + above));
-    ports.find(is_base).expect("free ports")
+    let hosts = [1, 2, 3].map(|host| Ipv4Addr::new(127, 0, 0, host));
+    ports::free_base_port(&hosts, &[0, 100, 200, 400]).expect("free ports")
 }
 
 fn ip(arguments: &str) {
@@ -255,7 +247,7 @@ impl Drop for Hosts {
 #[test]
 fn three_hosts_with_tls_are_run_by_the_docs_alone() {
     if Command::new("openssl").arg("version").output().is_err() {
-        return crate::support::harness::skipped("openssl is not installed");
+        return skipped("openssl is not installed");
     }
     let mut hosts = Hosts::new();
     hosts.guard();
@@ -278,7 +270,7 @@ fn redis_cli_speaks_tls(hosts: &Hosts) {
     let help = Command::new("redis-cli").arg("--help").output();
     if !help.is_ok_and(|help| [help.stdout, help.stderr].concat().windows(5).any(|w| w == b"--tls"))
     {
-        return crate::support::harness::skipped("no redis-cli that speaks TLS");
+        return skipped("no redis-cli that speaks TLS");
     }
     let password = fs::read_to_string(host.folder.join("password")).expect("a password");
     let cli = |arguments: &[&str]| {
@@ -350,7 +342,7 @@ fn replicas_come_and_go(hosts: &mut Hosts) {
     // Replace a host that has lost its disk.
     let entry = format!("{}:{}", hosts.all[0].address, hosts.port + 100);
     let lost = &mut hosts.all[1];
-    lost.signal("-KILL");
+    lost.signal("KILL");
     lost.stop();
     fs::remove_dir_all(lost.folder.join("data")).expect("removed");
     lost.start(&["--join", &entry]);

@@ -1,26 +1,16 @@
 //! An idle store: its clock advances without writes, and an isolated node reports that it is not
 //! ready.
 
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, folder, until};
+use kontiki_testkit::http;
+
+use crate::support::{Cluster, LIMIT, folder, until};
 
 /// Returns whether `/readyz` succeeds, and its text.
 fn ready(cluster: &Cluster, node: usize) -> (bool, String) {
-    let mut stream = TcpStream::connect(&cluster.nodes[node].http).expect("it listens");
-    stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").expect("written");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("text");
-    let text = answer.lines().last().unwrap_or_default().to_owned();
-    (answer.starts_with("HTTP/1.0 200"), text)
-}
-
-fn signal(cluster: &Cluster, node: usize, name: &str) {
-    let status = Command::new("kill").args([name, &cluster.nodes[node].pid]).status();
-    assert!(status.expect("a command").success());
+    let response = http::get(&cluster.nodes[node].http, "/readyz", LIMIT).expect("a response");
+    (response.status == 200, response.body.lines().last().unwrap_or_default().to_owned())
 }
 
 #[test]
@@ -43,7 +33,7 @@ fn time_goes_on_and_a_cut_off_leader_says_so() {
     let leader = cluster.leader(0, 1);
     until("a ready node", || ready(&cluster, leader).0.then_some(()));
     let others: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
-    others.iter().for_each(|&node| signal(&cluster, node, "-STOP"));
+    others.iter().for_each(|&node| cluster.nodes[node].signal("STOP"));
     let why = until("a node that is not ready", || {
         let (is_ready, why) = ready(&cluster, leader);
         (!is_ready).then_some(why)
@@ -54,6 +44,6 @@ fn time_goes_on_and_a_cut_off_leader_says_so() {
         let told = |line: &str| line.contains(" WARN ") && line.contains("keys are unavailable");
         log.lines().any(told).then_some(())
     });
-    others.iter().for_each(|&node| signal(&cluster, node, "-CONT"));
+    others.iter().for_each(|&node| cluster.nodes[node].signal("CONT"));
     until("a ready node", || ready(&cluster, leader).0.then_some(()));
 }

@@ -6,10 +6,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::operations::golden::golden;
-use crate::redis::administration::{Client, Redis};
-use crate::support::cluster::{Cluster, folder};
-use crate::support::harness::{amount, kontiki};
+use crate::support::{Cluster, Redis, WireClient, amount, folder, golden, kontiki};
 
 /// Creates keys of all types: several with an expiry, some in other databases, and one large key
 /// per type.
@@ -55,8 +52,8 @@ fn imported(output: &Output) -> String {
 }
 
 /// Returns a command's reply in a server-independent order.
-fn answer(client: &mut Client, command: &[&str], kind: &str) -> Vec<String> {
-    let mut answer = client.ask(command);
+fn answer(client: &mut WireClient, command: &[&str], kind: &str) -> Vec<String> {
+    let mut answer = client.call(command);
     if kind == "set" {
         answer.sort();
     }
@@ -70,7 +67,7 @@ fn answer(client: &mut Client, command: &[&str], kind: &str) -> Vec<String> {
 }
 
 fn compare(redis: &Redis, cluster: &Cluster, count: usize) {
-    let mut clients = [Client::new(&redis.address), Client::new(&cluster.nodes[1].resp)];
+    let mut clients = [WireClient::new(&redis.address), WireClient::new(&cluster.nodes[1].resp)];
     for at in 1..=count {
         for (kind, command) in TYPES {
             let key = format!("{kind}:{at}");
@@ -82,14 +79,14 @@ fn compare(redis: &Redis, cluster: &Cluster, count: usize) {
         }
         let (stream, hash) = (format!("stream:{at}"), format!("hash:{at}"));
         let pending = ["XPENDING", &stream, "g"];
-        let [theirs, ours] = clients.each_mut().map(|client| client.ask(&pending));
+        let [theirs, ours] = clients.each_mut().map(|client| client.call(&pending));
         assert_eq!(ours, theirs, "{stream}");
         let [theirs, ours] =
-            clients.each_mut().map(|client| client.ask(&["TTL", &hash]) != [":-1"]);
+            clients.each_mut().map(|client| client.call(&["TTL", &hash]) != [":-1"]);
         assert_eq!(ours, theirs, "the expiry of {hash}");
     }
-    clients.iter_mut().for_each(|client| assert_eq!(client.ask(&["SELECT", "5"]), ["+OK"]));
-    let [theirs, ours] = clients.each_mut().map(|client| client.ask(&["GET", "other"]));
+    clients.iter_mut().for_each(|client| assert_eq!(client.call(&["SELECT", "5"]), ["+OK"]));
+    let [theirs, ours] = clients.each_mut().map(|client| client.call(&["GET", "other"]));
     assert_eq!(ours, theirs);
 }
 
@@ -97,10 +94,10 @@ fn compare(redis: &Redis, cluster: &Cluster, count: usize) {
 fn the_keys_of_a_redis_are_taken_from_its_file_and_from_itself() {
     let Some(redis) = Redis::start() else { return };
     let (count, large) = (amount(170_000, 150), amount(1_000_000, 20_000));
-    let mut client = Client::new(&redis.address);
-    let filled = client.ask(&["EVAL", FILL, "0", &count.to_string(), &large.to_string()]);
+    let mut client = WireClient::new(&redis.address);
+    let filled = client.call(&["EVAL", FILL, "0", &count.to_string(), &large.to_string()]);
     assert_eq!(filled, ["+filled"]);
-    assert_eq!(client.ask(&["SAVE"]), ["+OK"]);
+    assert_eq!(client.call(&["SAVE"]), ["+OK"]);
     let dump = redis.folder.path().join("dump.rdb");
     let (_folder, dir) = folder();
     let cluster = Cluster::up(&dir, 2);
@@ -123,7 +120,7 @@ fn the_keys_of_a_redis_are_taken_from_its_file_and_from_itself() {
     let url = format!("redis://{}", redis.address);
     let refused = import(&url, &cluster, &[]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--replace"));
-    assert_eq!(Client::new(&cluster.nodes[0].resp).ask(&["FLUSHALL"]), ["+OK"]);
+    assert_eq!(WireClient::new(&cluster.nodes[0].resp).call(&["FLUSHALL"]), ["+OK"]);
     let said = imported(&import(&url, &cluster, &[]));
     assert!(said.contains(&keys), "{said}");
     compare(&redis, &cluster, count);
@@ -211,11 +208,11 @@ const MISFITS: &str = r"
 #[test]
 fn keys_that_are_too_long_or_reserved_are_listed_and_alias_nothing() {
     let Some(redis) = Redis::start() else { return };
-    let mut source = Client::new(&redis.address);
-    assert_eq!(source.ask(&["EVAL", MISFITS, "0"]), ["+filled"]);
+    let mut source = WireClient::new(&redis.address);
+    assert_eq!(source.call(&["EVAL", MISFITS, "0"]), ["+filled"]);
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
-    assert_eq!(source.ask(&["FUNCTION", "LOAD", library]), ["$lib"]);
-    assert_eq!(source.ask(&["SAVE"]), ["+OK"]);
+    assert_eq!(source.call(&["FUNCTION", "LOAD", library]), ["$lib"]);
+    assert_eq!(source.call(&["SAVE"]), ["+OK"]);
     let (_folder, dir) = folder();
     let store = one_node(&dir);
     let mut client = store.client(0);
@@ -239,7 +236,8 @@ fn a_mirror_deletes_what_the_source_has_deleted() {
     let Some(redis) = Redis::start() else { return };
     let (_folder, dir) = folder();
     let store = one_node(&dir);
-    let mut clients = [&redis.address, &store.nodes[0].resp].map(|address| Client::new(address));
+    let mut clients =
+        [&redis.address, &store.nodes[0].resp].map(|address| WireClient::new(address));
     let [source, ours] = &mut clients;
     let url = format!("redis://{}", redis.address);
     for write in ["MSET stays 1 goes 1", "RPUSH jobs one", "SELECT 2", "MSET stays 2 goes 2"] {
@@ -250,7 +248,7 @@ fn a_mirror_deletes_what_the_source_has_deleted() {
     for write in ["DEL goes", "SELECT 0", "DEL goes", "LPOP jobs", "SET stays 3", "SAVE"] {
         source.run(write);
     }
-    let sizes = |ours: &mut Client| {
+    let sizes = |ours: &mut WireClient| {
         ["SELECT 2", "SELECT 0"].map(|select| (ours.run(select), ours.run("DBSIZE").concat()).1)
     };
     imported(&import(&url, &store, &["--replace"]));

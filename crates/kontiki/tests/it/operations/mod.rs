@@ -12,4 +12,4 @@ mod idle;
 mod import;
 mod restarts;
 mod shards;
-pub(crate) mod upgrade;
+mod upgrade;

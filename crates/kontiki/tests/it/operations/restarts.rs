@@ -1,41 +1,28 @@
 //! Client-visible behaviour across node restarts.
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
+use kontiki_testkit::process::Process;
 use kontiki_types::Slot;
 
-use crate::support::cluster::{Client, Cluster, folder, until};
-use crate::support::harness::kontiki;
+use crate::support::{Client, Cluster, folder, kontiki, until};
 
-/// A node that the test restarted itself, killed on drop.
-struct Restarted(Child);
-
-impl Restarted {
-    /// Restarts a node of the cluster. It waits for its ports if the previous process still holds
-    /// them.
-    fn start(cluster: &Cluster, dir: &Path, place: usize) -> Self {
-        let (node, id) = (&cluster.nodes[place], place + 1);
-        let mut command = Command::new(kontiki());
-        command.args(["node", "--id", &id.to_string(), "--listen", &node.resp]);
-        command.args(["--listen-grpc", &node.grpc, "--listen-http", &node.http]);
-        command.arg("--dir").arg(dir.join(format!("data/node-{id}")));
-        Self(command.stdout(Stdio::null()).spawn().expect("it starts"))
-    }
-}
-
-impl Drop for Restarted {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Restarts a node of the cluster. It waits for its ports if the previous process still holds them.
+fn restart(cluster: &Cluster, dir: &Path, place: usize) -> Process {
+    let (node, id) = (&cluster.nodes[place], place + 1);
+    let mut command = Command::new(kontiki());
+    command.args(["node", "--id", &id.to_string(), "--listen", &node.resp]);
+    command.args(["--listen-grpc", &node.grpc, "--listen-http", &node.http]);
+    command.arg("--dir").arg(dir.join(format!("data/node-{id}")));
+    Process::spawn(command.stdout(Stdio::null())).expect("it starts")
 }
 
 /// Sends a signal to a node, and waits until both ports are closed. A dying process resets connections
 /// to a port that is still open.
 fn stop(cluster: &Cluster, place: usize, signal: &str) {
     let node = &cluster.nodes[place];
-    assert!(Command::new("kill").args([signal, &node.pid]).status().expect("kill").success());
+    node.signal(signal);
     for port in [&node.http, &node.resp] {
         until("the node's end", || Client::try_new(port).is_none().then_some(()));
     }
@@ -52,7 +39,7 @@ fn the_first_commands_after_a_start_concern_the_whole_store() {
     // Node 5 has no replica, and sharding is enabled while it is down, so its disk has no record of
     // that.
     let cluster = Cluster::of_nodes(5, &dir.join("data"), &dir, 1);
-    stop(&cluster, 4, "-KILL");
+    stop(&cluster, 4, "KILL");
     cluster.cluster(0, &["enable-sharding", "--timeout", "120"]);
     cluster.cluster(0, &["join", "--group", "2", "--nodes", "1,2,3", "--timeout", "120"]);
     cluster.cluster(0, &["move", "--slots", "2500-2700", "--to", "2", "--timeout", "120"]);
@@ -62,7 +49,7 @@ fn the_first_commands_after_a_start_concern_the_whole_store() {
     let cases: [(&[&str], &str); 3] =
         [(&["DBSIZE"], "30"), (&["EVAL", script, "2", "a", "key:0"], "v"), (&["FLUSHALL"], "OK")];
     for (command, expected) in cases {
-        let _node = Restarted::start(&cluster, &dir, 4);
+        let _node = restart(&cluster, &dir, 4);
         let reply = until("a reply", || match connect(&cluster, 4).run(command) {
             Err(error) if error.starts_with("CLUSTERDOWN") => None,
             reply => Some(reply),
@@ -82,20 +69,20 @@ fn subscribers_and_users_stay_connected_when_another_node_restarts() {
     subscriber.text(&["SUBSCRIBE", "channel"]);
     let mut passes = |from: usize, message: &str| {
         connect(&cluster, from).text(&["PUBLISH", "channel", message]);
-        assert_eq!(subscriber.next_line(), format!("message\nchannel\n{message}"));
+        assert_eq!(subscriber.receive(), format!("message\nchannel\n{message}"));
         assert_eq!(user.text(&["ACL", "WHOAMI"]), "app");
     };
     passes(2, "before");
-    stop(&cluster, 2, "-TERM");
-    let _third = Restarted::start(&cluster, &dir, 2);
+    stop(&cluster, 2, "TERM");
+    let _third = restart(&cluster, &dir, 2);
     passes(2, "after a shutdown");
     // Only on Linux can a node verify that its unsynced publish counts have survived.
     if cfg!(target_os = "linux") {
         let counts = dir.join("data/node-2/publish-counts");
         passes(1, "before");
         until("a checkpoint", || std::fs::read(&counts).ok()?.starts_with(b"clean").then_some(()));
-        stop(&cluster, 1, "-KILL");
-        let _second = Restarted::start(&cluster, &dir, 1);
+        stop(&cluster, 1, "KILL");
+        let _second = restart(&cluster, &dir, 1);
         passes(1, "after a crash");
     }
 }

@@ -7,7 +7,7 @@ use std::thread;
 use kontiki_kv::still_key;
 use kontiki_types::Slot;
 
-use crate::support::cluster::{Client, Cluster, folder, until};
+use crate::support::{Client, Cluster, folder, until};
 
 /// Increments keys across all slots, one at a time, until stopped. Returns each key's count.
 fn count_up(address: &str, name: String, stop: &AtomicBool) -> Vec<(String, u64)> {

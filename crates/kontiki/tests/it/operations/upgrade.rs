@@ -7,46 +7,21 @@
 //! `cargo xtask released` builds the releases. Without them, the tests are reported as skipped,
 //! unless `CI` is `true`.
 
+use std::ffi::OsString;
 use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use kontiki_testkit::cluster::Node;
+use kontiki_testkit::process::{Process, send_signal};
+use kontiki_testkit::procfs::{self, Launch};
 use kontiki_types::ClusterVersion;
 
-use crate::support::cluster::{Client, Cluster, Node, folder, until};
-use crate::support::harness::{amount, kontiki};
-
-/// A commit that is treated as a release.
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Release {
-    /// Commit ea28346, with cluster version 1: strings in one database.
-    First,
-    /// Commit 3559ac7, with cluster version 2.
-    Second,
-}
-
-impl Release {
-    /// Returns the release's binary, or `None` if it has not been built. That is an error if `CI`
-    /// is `true`.
-    pub(crate) fn program(self) -> Option<PathBuf> {
-        let (variable, name) = match self {
-            Self::First => ("KONTIKI_RELEASED", "kontiki"),
-            Self::Second => ("KONTIKI_RELEASED_3559AC7", "kontiki-3559ac7"),
-        };
-        let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
-        let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);
-        if !program.exists() {
-            let why = "the releases are not built: cargo xtask released";
-            crate::support::harness::skipped(why);
-            return None;
-        }
-        Some(program)
-    }
-}
+use crate::support::{Client, Cluster, Release, amount, folder, kontiki, until};
 
 /// A client that increments counters through one node, and tolerates no errors while that node is
 /// up.
@@ -133,41 +108,22 @@ impl Writer {
     }
 }
 
-/// Child processes, killed on drop.
-struct Started(Vec<Child>);
-
-impl Drop for Started {
-    fn drop(&mut self) {
-        for child in &mut self.0 {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-}
-
 /// A node of the cluster, run by successive binaries.
 struct UpgradedNode {
-    arguments: Vec<String>,
-    pid: String,
+    arguments: Vec<OsString>,
+    pid: u32,
 }
 
 impl UpgradedNode {
     fn of(node: &Node) -> Self {
-        let arguments = std::fs::read(format!("/proc/{}/cmdline", node.pid)).expect("a process");
-        let arguments = String::from_utf8(arguments).expect("text");
-        let arguments = arguments.split_terminator('\0').skip(1).map(str::to_owned);
-        Self { arguments: arguments.collect(), pid: node.pid.clone() }
+        let mut launch = Launch::from_pid(node.pid).expect("a process");
+        Self { arguments: launch.arguments.split_off(1), pid: node.pid }
     }
 
     /// Stops the node with SIGTERM, like a service manager.
     fn stop(&self) {
-        let told = Command::new("kill").arg(&self.pid).status();
-        assert!(told.expect("a command").success());
-        until("the end of a node", || {
-            let state = std::fs::read_to_string(format!("/proc/{}/stat", self.pid)).ok();
-            let has_ended = state.is_none_or(|state| state.contains(") Z"));
-            has_ended.then_some(())
-        });
+        send_signal(&[self.pid], "TERM").expect("signal the node");
+        until("the node to exit", || procfs::has_exited(self.pid).then_some(()));
     }
 
     /// Returns the command that runs this node with `program`.
@@ -178,11 +134,11 @@ impl UpgradedNode {
     }
 
     /// Stops the node, and restarts it with `command`.
-    fn change(&mut self, mut command: Command, started: &mut Started) {
+    fn change(&mut self, mut command: Command, started: &mut Vec<Process>) {
         self.stop();
-        let child = command.spawn().expect("it starts");
-        self.pid = child.id().to_string();
-        started.0.push(child);
+        let process = Process::spawn(&mut command).expect("it starts");
+        self.pid = process.id();
+        started.push(process);
     }
 }
 
@@ -259,7 +215,7 @@ fn upgraded_under_load(release: Release, groups: u32) {
     let writers: Vec<Writer> =
         (0..3).map(|at| Writer::start(&cluster.nodes[at], format!("client-{at}"))).collect();
     let writes = amount(2_000, 50);
-    let mut started = Started(Vec::new());
+    let mut started = Vec::new();
     let mut places: Vec<UpgradedNode> = cluster.nodes.iter().map(UpgradedNode::of).collect();
     for (at, (place, writer)) in places.iter_mut().zip(&writers).enumerate() {
         writers.iter().for_each(|writer| writer.await_writes(writes));

@@ -4,116 +4,15 @@
 //! Without redis-server, the tests are reported as skipped, unless `CI` is `true`.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 
-use crate::support::cluster::{Cluster, LIMIT, folder, until};
-
-/// A redis-server process, killed on drop.
-pub(crate) struct Redis {
-    process: Child,
-    pub(crate) address: String,
-    /// The directory that BGSAVE writes to.
-    pub(crate) folder: TempDir,
-}
-
-impl Redis {
-    pub(crate) fn start() -> Option<Self> {
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr());
-        let port = port.expect("a free port").port();
-        let (folder, dir) = folder();
-        let mut command = Command::new("redis-server");
-        command.current_dir(dir);
-        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--databases", "16"]);
-        command.args(["--save", "", "--appendonly", "no"]);
-        match command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                crate::support::harness::skipped("redis-server is not installed");
-                None
-            }
-            process => {
-                let process = process.expect("it starts");
-                Some(Self { process, address: format!("127.0.0.1:{port}"), folder })
-            }
-        }
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-/// A connection that flattens each reply into its lines and strings, each prefixed with its RESP
-/// type byte.
-pub(crate) struct Client(BufReader<TcpStream>);
-
-impl Client {
-    pub(crate) fn new(address: &str) -> Self {
-        let stream = until("a connection", || TcpStream::connect(address).ok());
-        stream.set_read_timeout(Some(LIMIT)).expect("a socket");
-        Self(BufReader::new(stream))
-    }
-
-    pub(crate) fn run(&mut self, line: &str) -> Vec<String> {
-        self.ask(&line.split(' ').collect::<Vec<_>>())
-    }
-
-    /// Like `run`, for arguments that may contain spaces.
-    pub(crate) fn ask(&mut self, arguments: &[&str]) -> Vec<String> {
-        let mut request = format!("*{}\r\n", arguments.len());
-        for argument in arguments {
-            request += &format!("${}\r\n{argument}\r\n", argument.len());
-        }
-        self.0.get_mut().write_all(request.as_bytes()).expect("the server lives");
-        self.receive()
-    }
-
-    /// Reads the next reply or push message.
-    pub(crate) fn receive(&mut self) -> Vec<String> {
-        let mut reply = Vec::new();
-        self.read(&mut reply);
-        reply
-    }
-
-    fn read(&mut self, reply: &mut Vec<String>) {
-        let mut line = String::new();
-        self.0.read_line(&mut line).expect("the server answers");
-        let line = line.trim_end();
-        let number = || line[1..].parse::<i64>().expect("a length");
-        if line.starts_with('$') && number() >= 0 {
-            let mut value = vec![0; number() as usize + 2];
-            self.0.read_exact(&mut value).expect("the server answers");
-            let value = String::from_utf8_lossy(&value[..value.len() - 2]).into_owned();
-            reply.push(format!("${value}"));
-        } else {
-            reply.push(line.to_owned());
-            let parts = match line.chars().next() {
-                Some('*' | '>' | '~') => number(),
-                Some('%') => 2 * number(),
-                _ => 0,
-            };
-            (0..parts).for_each(|_| self.read(reply));
-        }
-    }
-
-    /// Parses the `name:value` lines of a reply such as INFO's.
-    fn fields(&mut self, line: &str) -> BTreeMap<String, String> {
-        let text = self.run(line).concat();
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
-        fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-    }
-}
+use crate::support::{Cluster, Redis, WireClient, folder, until};
 
 /// One connection to Redis and one to Kontiki.
 struct Pair {
-    redis: Client,
-    ours: Client,
+    redis: WireClient,
+    ours: WireClient,
     _cluster: Cluster,
     _redis: Redis,
     _root: TempDir,
@@ -125,8 +24,8 @@ impl Pair {
         let (root, dir) = folder();
         let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
         Some(Self {
-            redis: Client::new(&redis.address),
-            ours: Client::new(&cluster.nodes[0].resp),
+            redis: WireClient::new(&redis.address),
+            ours: WireClient::new(&cluster.nodes[0].resp),
             _cluster: cluster,
             _redis: redis,
             _root: root,

@@ -5,7 +5,9 @@
 
 use std::process::{Command, Stdio};
 
-use crate::redis::cluster_clients::{Store, installed, scripts, skipped};
+use kontiki_testkit::skip::skipped;
+
+use crate::support::libraries::{Store, installed, scripts};
 
 /// The exit code of `run.py` if it cannot install the libraries.
 const CANNOT_INSTALL: i32 = 3;

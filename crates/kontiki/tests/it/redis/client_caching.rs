@@ -1,19 +1,18 @@
 //! Client-side caching (CLIENT TRACKING): clients get invalidations for writes made through any
 //! node.
 
-use crate::redis::administration::Client;
-use crate::support::cluster::{Cluster, folder};
+use crate::support::{Cluster, WireClient, folder};
 
 /// Opens a RESP3 connection with tracking enabled.
-fn keeping(address: &str) -> Client {
-    let mut client = Client::new(address);
+fn keeping(address: &str) -> WireClient {
+    let mut client = WireClient::new(address);
     client.run("HELLO 3");
     assert_eq!(client.run("CLIENT TRACKING ON"), ["+OK"]);
     client
 }
 
 /// Returns a command's reply, skipping any push messages before it.
-fn ask(client: &mut Client, line: &str) -> Vec<String> {
+fn ask(client: &mut WireClient, line: &str) -> Vec<String> {
     let mut reply = client.run(line);
     while reply[0].starts_with('>') {
         reply = client.receive();
@@ -22,7 +21,7 @@ fn ask(client: &mut Client, line: &str) -> Vec<String> {
 }
 
 /// Waits for an invalidation of `key`, or of all keys.
-fn hear_of(client: &mut Client, key: &str) {
+fn hear_of(client: &mut WireClient, key: &str) {
     loop {
         let heard = client.receive();
         assert!(heard.iter().any(|part| part.ends_with("invalidate")), "{heard:?}");
@@ -37,7 +36,8 @@ fn changes_reach_every_node(nodes: usize, groups: u32) {
     let (_root, dir) = folder();
     let cluster = Cluster::of_nodes(nodes, &dir.join("data"), &dir, groups);
     let addresses: Vec<&str> = cluster.nodes.iter().map(|node| &*node.resp).collect();
-    let mut writers: Vec<Client> = addresses.iter().map(|address| Client::new(address)).collect();
+    let mut writers: Vec<WireClient> =
+        addresses.iter().map(|address| WireClient::new(address)).collect();
     for (place, address) in addresses.iter().enumerate() {
         let mut client = keeping(address);
         let writer = &mut writers[(place + 1) % nodes];
@@ -76,10 +76,10 @@ fn expiry_flushes_and_a_node_on_its_own_end_what_clients_keep() {
     hear_of(&mut client, "");
 
     // RESP2 receives invalidations on a separate, subscribed connection.
-    let mut listener = Client::new(&cluster.nodes[0].resp);
+    let mut listener = WireClient::new(&cluster.nodes[0].resp);
     let id = listener.run("CLIENT ID")[0].split_off(1);
     listener.run("SUBSCRIBE __redis__:invalidate");
-    let mut old = Client::new(&cluster.nodes[0].resp);
+    let mut old = WireClient::new(&cluster.nodes[0].resp);
     assert_eq!(old.run(&format!("CLIENT TRACKING ON REDIRECT {id}")), ["+OK"]);
     old.run("GET a");
     other.text(&["SET", "a", "2"]);

@@ -3,8 +3,9 @@
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-use crate::redis::cluster_clients::{run, skipped};
-use crate::support::cluster::{Client, Cluster, folder, until};
+use kontiki_testkit::skip::skipped;
+
+use crate::support::{Client, Cluster, folder, run, until};
 
 fn await_blocked(client: &mut Client, count: usize) {
     let line = format!("blocked_clients:{count}\r");
@@ -51,8 +52,8 @@ fn more_input_than_the_node_can_buffer_ends_the_wait_and_loses_no_command() {
     client.send(format!("BLPOP list 0\r\n{}", filler.repeat(256)).as_bytes()).expect("sent");
     let error = client.run(&["ECHO", "last"]).expect_err("the reply to BLPOP");
     assert!(error.starts_with("UNBLOCKED too much input"), "{error}");
-    (0..256).for_each(|_| assert_eq!(client.next_line(), "0"));
-    assert_eq!(client.next_line(), "last");
+    (0..256).for_each(|_| assert_eq!(client.receive(), "0"));
+    assert_eq!(client.receive(), "last");
 }
 
 #[test]
@@ -105,12 +106,12 @@ fn the_timeout_closes_idle_clients_only() {
     assert_eq!(idle.text(&["CONFIG", "GET", "timeout"]), "timeout\n600");
     assert!(idle.run(&["CONFIG", "SET", "timeout", "-1"]).is_err());
     cluster.client(0).text(&["CONFIG", "SET", "timeout", "1"]);
-    let closed = idle.next_message().expect_err("it is closed");
+    let closed = idle.try_receive().expect_err("it is closed");
     assert_eq!(closed.kind(), std::io::ErrorKind::UnexpectedEof);
 
     // The other clients have been idle for longer, and must still be connected.
     cluster.client(0).text(&["RPUSH", "list", "job"]);
-    assert_eq!(blocked.next_line(), "list\njob");
+    assert_eq!(blocked.receive(), "list\njob");
     assert_eq!(subscriber.text(&["PING", "here"]), "pong\nhere");
-    while !monitor.next_line().contains("RPUSH") {}
+    while !monitor.receive().contains("RPUSH") {}
 }

@@ -1,15 +1,12 @@
 //! Function libraries: they match redis-server's replies, are immediately visible on all nodes, and
 //! are durable.
 
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::redis::cluster_clients::{run, skipped};
-use crate::redis::pipelines::Redis;
-use crate::support::cluster::{Cluster, folder, until};
-use crate::support::harness::kontiki;
+use kontiki_testkit::resp;
+
+use crate::support::{Cluster, Redis, folder, kontiki, run, until};
 
 /// Request sequences. Each runs on its own connection, and starts without libraries or keys.
 const SEQUENCES: &[&[&[&str]]] = &[
@@ -120,30 +117,25 @@ fn answers(address: &str, protocol: &str, sequence: &[&[&str]]) -> String {
     const END: &str = "$7\r\nthe-end\r\n";
     let first: [&[&str]; 3] = [&["FUNCTION", "FLUSH"], &["FLUSHALL"], &["HELLO", protocol]];
     let begun: &[&str] = &["ECHO", "begun"];
-    let mut request = String::new();
+    let mut request = Vec::new();
     for words in first.iter().chain([&begun]).chain(sequence).chain([&&["ECHO", "the-end"][..]]) {
-        request += &format!("*{}\r\n", words.len());
-        words.iter().for_each(|word| request += &format!("${}\r\n{word}\r\n", word.len()));
+        resp::encode(words, &mut request);
     }
-    let mut stream = BufReader::new(TcpStream::connect(address).expect("it listens"));
-    stream.get_ref().set_read_timeout(Some(Duration::from_secs(60))).expect("a socket");
-    stream.get_mut().write_all(request.as_bytes()).expect("it reads");
-    let mut bytes = Vec::new();
-    while !bytes.ends_with(END.as_bytes()) {
-        assert!(stream.read_until(b'\n', &mut bytes).expect("a reply") > 0, "it has closed");
-    }
-    let text = String::from_utf8_lossy(&bytes).into_owned();
+    let mut client =
+        resp::Client::connect_with(address, Duration::from_secs(60)).expect("it listens");
+    client.send_raw(&request).expect("sent");
+    let text = client.read_through(END).expect("all replies");
     text.split_once("begun\r\n").expect("the beginning").1.to_owned()
 }
 
 #[test]
 fn functions_are_answered_as_by_redis() {
-    let Some(redis) = Redis::start() else { return skipped("redis-server cannot be had") };
+    let Some(redis) = Redis::start() else { return };
     let (_root, dir) = folder();
     let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
     for sequence in SEQUENCES {
         for protocol in ["2", "3"] {
-            let theirs = answers(&format!("127.0.0.1:{}", redis.port), protocol, sequence);
+            let theirs = answers(&redis.address, protocol, sequence);
             let ours = answers(&cluster.nodes[0].resp, protocol, sequence);
             assert_eq!(ours, theirs, "{sequence:?} in RESP{protocol}");
         }
@@ -221,7 +213,7 @@ fn a_monitor_of_any_node_sees_what_scripts_call() {
             client.text(&["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1", key, "x"]);
             // A script that is re-executed is shown again.
             for shown in ["\"EVAL\"", &format!("[0 lua] \"SET\" \"{key}\" \"x\"")] {
-                until(shown, || monitor.next_line().contains(shown).then_some(()));
+                until(shown, || monitor.receive().contains(shown).then_some(()));
             }
         }
         // Clients cannot use the nodes' internal monitor channel.

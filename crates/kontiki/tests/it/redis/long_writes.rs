@@ -3,8 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::cluster::{Client, Cluster, folder};
-use crate::support::harness::amount;
+use crate::support::{Client, Cluster, amount, folder};
 
 /// Sets the flag on drop, so that a failed assertion stops the scope's other threads.
 struct SetOnDrop<'a>(&'a AtomicBool);

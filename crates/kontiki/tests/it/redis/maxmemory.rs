@@ -1,6 +1,6 @@
 //! `maxmemory`: eviction, and rejection of writes under `noeviction`.
 
-use crate::support::cluster::{Client, Cluster, folder, until};
+use crate::support::{Client, Cluster, folder, until};
 
 /// Returns a numeric field of INFO.
 fn info(client: &mut Client, field: &str) -> u64 {

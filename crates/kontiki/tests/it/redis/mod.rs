@@ -1,9 +1,9 @@
 //! The Redis interface: commands, scripts, limits and stock client libraries.
 
-pub(crate) mod administration;
+mod administration;
 mod apps;
 mod client_caching;
-pub(crate) mod cluster_clients;
+mod cluster_clients;
 mod disconnects;
 mod functions;
 mod long_writes;
@@ -11,7 +11,7 @@ mod maxmemory;
 mod mode;
 mod notifications;
 mod overload;
-pub(crate) mod pipelines;
+mod pipelines;
 mod script_effects;
 mod script_limits;
 mod users;

@@ -1,6 +1,6 @@
 //! `redis-mode` and the cluster port: which clients see the whole store.
 
-use crate::support::cluster::{Client, Cluster, folder, until};
+use crate::support::{Client, Cluster, folder, until};
 
 const KEYS: usize = 90;
 

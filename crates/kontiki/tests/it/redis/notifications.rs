@@ -1,7 +1,6 @@
 //! Keyspace notifications: subscribers on every node receive the same events as on redis-server.
 
-use crate::redis::administration::{Client, Redis};
-use crate::support::cluster::{Cluster, folder, until};
+use crate::support::{Cluster, Redis, WireClient, folder, until};
 
 /// Single-slot commands, so that their events have the same order in any store.
 const COMMANDS: &str = "SET {a}1 x
@@ -24,11 +23,11 @@ EVAL return{redis.call('SET',KEYS[1],1),redis.call('INCR',KEYS[1])} 1 counter
 INCR zset";
 
 /// A subscriber to all events.
-struct Listener(Client);
+struct Listener(WireClient);
 
 impl Listener {
     fn new(address: &str) -> Self {
-        let mut client = Client::new(address);
+        let mut client = WireClient::new(address);
         client.run("PSUBSCRIBE __key*__:*");
         Self(client)
     }
@@ -54,12 +53,12 @@ fn every_node_tells_what_redis_tells(groups: u32) {
     let Some(redis) = Redis::start() else { return };
     let (_root, dir) = folder();
     let cluster = Cluster::up(&dir, groups);
-    let mut theirs = (Client::new(&redis.address), Listener::new(&redis.address));
-    let mut ours: Vec<(Client, Listener)> = cluster
+    let mut theirs = (WireClient::new(&redis.address), Listener::new(&redis.address));
+    let mut ours: Vec<(WireClient, Listener)> = cluster
         .nodes
         .iter()
         .map(|node| &node.resp)
-        .map(|address| (Client::new(address), Listener::new(address)))
+        .map(|address| (WireClient::new(address), Listener::new(address)))
         .collect();
 
     let setting = "CONFIG SET notify-keyspace-events KEA";

@@ -7,9 +7,7 @@ use bytes::Bytes;
 use kontiki_client::blocking::Client as Native;
 use kontiki_client::{Compare, Op, Options, Version};
 
-use crate::operations::upgrade::Release;
-use crate::support::cluster::{Client, Cluster, folder, until};
-use crate::support::harness::kontiki;
+use crate::support::{Client, Cluster, Release, folder, kontiki, until};
 
 const USERS: &[u8] = b"\xffdb\xfe\xfd\x10users";
 
@@ -165,7 +163,7 @@ fn a_pipeline_of_writes_with_huge_replies_gets_every_reply_once_within_the_outpu
     assert!(buffered < 64 << 20, "{list}");
 
     for nth in 0..POPS {
-        assert!(client.next_line() == element(nth), "reply {nth}");
+        assert!(client.receive() == element(nth), "reply {nth}");
     }
     assert_eq!(client.text(&["LLEN", "queue0"]), "1");
 }
@@ -198,7 +196,7 @@ fn a_pipeline_of_huge_reads_gets_every_reply_at_every_node() {
         let mut client = cluster.client(node);
         client.send("GET big\r\n".repeat(READS).as_bytes()).expect("the node reads");
         for _ in 0..READS {
-            assert_eq!(client.next_line().len(), VALUE_BYTES);
+            assert_eq!(client.receive().len(), VALUE_BYTES);
         }
     }
 }

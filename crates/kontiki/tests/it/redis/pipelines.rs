@@ -4,51 +4,14 @@
 //! `tests/clients/pipelines` generates and compares them. It prints its own seed first, and a seed
 //! for each failing pipeline. `KONTIKI_PIPELINES_SEED` replays a single pipeline.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
+use std::time::Duration;
 
-use crate::redis::cluster_clients::{
-    INSTALLING, Store, installed, redis_py, run, scripts, skipped,
-};
-use crate::support::cluster::{Cluster, folder, until};
-use crate::support::harness::{amount, is_full};
+use kontiki_testkit::skip::skipped;
+use kontiki_testkit::{http, procfs, resp};
 
-/// A redis-server on a free port, killed on drop.
-pub(crate) struct Redis {
-    server: Child,
-    pub(crate) port: u16,
-}
-
-impl Redis {
-    /// Starts the server, or returns `None` if it is not installed.
-    pub(crate) fn start() -> Option<Self> {
-        let free = TcpListener::bind("127.0.0.1:0").expect("a free port");
-        let port = free.local_addr().expect("bound").port();
-        drop(free);
-        let mut command = Command::new("redis-server");
-        command.args(["--bind", "127.0.0.1", "--save", "", "--port", &port.to_string()]);
-        let server = match command.stdout(Stdio::null()).spawn() {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
-            server => server.expect("it starts"),
-        };
-        let redis = Self { server, port };
-        let limit = Instant::now() + Duration::from_secs(30);
-        while TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(Instant::now() < limit, "redis-server does not listen");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        Some(redis)
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.server.kill();
-        let _ = self.server.wait();
-    }
-}
+use crate::support::libraries::{INSTALLING, Store, installed, redis_py, scripts};
+use crate::support::{Client, Cluster, LIMIT, Redis, amount, folder, is_full, run, until};
 
 /// Returns the command line of client.js, or `None` if its libraries cannot be installed.
 fn node() -> Option<Vec<String>> {
@@ -65,14 +28,16 @@ fn node() -> Option<Vec<String>> {
 }
 
 fn pipelines_are_answered_as_by_redis(groups: u32, count: u32) {
-    let (Some(redis), Some(node), Some(python)) = (Redis::start(), node(), redis_py("client"))
-    else {
-        return skipped("redis-server, redis-py, ioredis or node-redis cannot be had");
+    let Some(redis) = Redis::start() else { return };
+    let (Some(node), Some(python)) = (node(), redis_py("client")) else {
+        return skipped("redis-py, ioredis or node-redis cannot be installed");
     };
     let store = Store::with_memory(groups, "512MiB");
     let mut command = Command::new(python.get_program());
     command.arg(scripts().join("pipelines/pipelines.py"));
-    command.args(["--redis", &redis.port.to_string(), "--ports"]).args(&store.ports);
+    command
+        .args(["--redis", &redis.server.address().port().to_string(), "--ports"])
+        .args(&store.ports);
     command.arg("--node").args(node);
     match std::env::var("KONTIKI_PIPELINES_SEED") {
         Ok(seed) => command.args(["--count", "1", "--seed", &seed]),
@@ -93,43 +58,19 @@ fn pipelines_are_answered_as_by_redis_in_several_groups() {
     pipelines_are_answered_as_by_redis(3, if is_full() { 5000 } else { 150 });
 }
 
-/// Pipelines `commands`, and returns the first line of each reply, or the whole of a bulk string.
-fn replies_to(port: &str, commands: &[Vec<Vec<u8>>]) -> Vec<String> {
-    let stream = TcpStream::connect(format!("127.0.0.1:{port}")).expect("it listens");
-    stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a socket");
-    let mut writer = stream.try_clone().expect("a socket");
-    let mut reader = BufReader::new(stream);
+/// Pipelines `commands`, and returns the first line of each reply.
+fn replies_to(address: &str, commands: &[Vec<Vec<u8>>]) -> Vec<String> {
+    let mut reader =
+        resp::Client::connect_with(address, Duration::from_secs(60)).expect("it listens");
+    let mut writer = reader.try_clone().expect("a socket");
     std::thread::scope(|scope| {
-        scope.spawn(move || {
-            for args in commands {
-                let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
-                for arg in args {
-                    bytes.extend(format!("${}\r\n", arg.len()).bytes());
-                    bytes.extend_from_slice(arg);
-                    bytes.extend(b"\r\n");
-                }
-                writer.write_all(&bytes).expect("the server reads");
-            }
-        });
-        let mut reply = || {
-            let mut line = String::new();
-            assert!(reader.read_line(&mut line).expect("a reply in time") > 0, "closed");
-            if let Some(length) = line.strip_prefix('$').and_then(|text| text.trim().parse().ok()) {
-                let mut rest: Vec<u8> = vec![0; length];
-                reader.read_exact(&mut rest).expect("the whole of it");
-                reader.read_line(&mut String::new()).expect("its end");
-            }
-            line
-        };
-        commands.iter().map(|_| reply()).collect()
+        scope.spawn(move || commands.iter().for_each(|args| writer.send(args).expect("sent")));
+        commands.iter().map(|_| reader.read_frame().expect("a reply in time").header()).collect()
     })
 }
 
 fn frames_dropped(address: &str) -> String {
-    let mut stream = TcpStream::connect(address).expect("it listens");
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("written");
-    let mut page = String::new();
-    stream.read_to_string(&mut page).expect("text");
+    let page = http::get(address, "/metrics", LIMIT).expect("the metrics").body;
     let line = page.lines().find(|line| line.starts_with("kontiki_frames_dropped_total"));
     line.expect("the metric").to_owned()
 }
@@ -143,23 +84,23 @@ fn clients_that_write_fast_are_read_more_slowly_and_see_no_error() {
         (0..amount(600, 100)).map(|at| vec![b"SET".to_vec(), key(at), value.clone()]).collect()
     };
     std::thread::scope(|scope| {
-        for (client, port) in store.ports.iter().enumerate() {
+        for (client, node) in store.cluster.nodes.iter().enumerate() {
             scope.spawn(move || {
-                let replies = replies_to(port, &sets(client));
-                assert!(replies.iter().all(|reply| reply == "+OK\r\n"), "{replies:?}");
+                let replies = replies_to(&node.resp, &sets(client));
+                assert!(replies.iter().all(|reply| reply == "+OK"), "{replies:?}");
             });
         }
     });
-    for address in &store.metrics {
-        assert_eq!(frames_dropped(address), "kontiki_frames_dropped_total 0");
+    for node in &store.cluster.nodes {
+        assert_eq!(frames_dropped(&node.http), "kontiki_frames_dropped_total 0");
     }
     // One 50 MB reply. The connection then stays usable, and gets as much again in many replies.
     let mut commands = vec![vec![b"MGET".to_vec()]];
     commands[0].extend(vec![b"0:1".to_vec(); 500]);
     commands.extend(vec![vec![b"GET".to_vec(), b"0:1".to_vec()]; 500]);
-    let replies = replies_to(&store.ports[0], &commands);
+    let replies = replies_to(&store.cluster.nodes[0].resp, &commands);
     assert!(replies[0].starts_with("-ERR the reply has 50000000 bytes, and output-bytes-max"));
-    assert!(replies[1..].iter().all(|reply| reply == "$100000\r\n"), "{replies:?}");
+    assert!(replies[1..].iter().all(|reply| reply == "$100000"), "{replies:?}");
 }
 
 #[test]
@@ -180,20 +121,20 @@ fn writes_on_many_slots_follow_each_other_though_the_leader_is_killed() {
     let commands: Vec<Vec<Vec<u8>>> = commands.map(Iterator::collect).collect();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let mut client = crate::support::cluster::Client::new(other);
+            let mut client = Client::new(other);
             until("a quarter of them", || {
                 let length: usize = client.text(&["LLEN", "a"]).parse().ok()?;
                 (length > count / 4).then_some(())
             });
             cluster.kill(leader);
         });
-        let port = other.rsplit(':').next().expect("a port");
+
         let (mut in_a, mut in_b) = (0, 0);
-        for (number, reply) in replies_to(port, &commands).into_iter().enumerate() {
+        for (number, reply) in replies_to(other, &commands).into_iter().enumerate() {
             in_a += 1;
             in_b += usize::from(number % 4 > 0);
             let expected = if number % 4 == 0 { in_a } else { in_b };
-            assert_eq!(reply, format!(":{expected}\r\n"), "of command {number}");
+            assert_eq!(reply, format!(":{expected}"), "of command {number}");
         }
     });
 }
@@ -209,9 +150,9 @@ fn a_slow_script_keeps_its_place_in_a_pipeline_of_quick_ones() {
         ["EVAL", SCRIPT, "1", "n", turns].map(|word| word.as_bytes().to_vec()).to_vec()
     };
     let commands: Vec<_> = (0..3000).map(command).collect();
-    let port = follower.rsplit(':').next().expect("a port");
-    for (count, reply) in (1..).zip(replies_to(port, &commands)) {
-        assert_eq!(reply, format!(":{count}\r\n"));
+
+    for (count, reply) in (1..).zip(replies_to(follower, &commands)) {
+        assert_eq!(reply, format!(":{count}"));
     }
 }
 
@@ -231,20 +172,14 @@ fn large_replies_that_nobody_reads_are_not_made() {
     }
     // 6 GB in 1,000 replies.
     let all = b"*2\r\n$8\r\nSMEMBERS\r\n$3\r\nset\r\n".repeat(50);
-    let ask = |_| {
-        let mut stream = TcpStream::connect(&node.resp).expect("it listens");
-        stream.write_all(&all).expect("written");
-        stream
+    let flood = |_| {
+        let mut client = cluster.client(0);
+        client.send(&all).expect("sent");
+        client
     };
-    let _streams: Vec<TcpStream> = (0..20).map(ask).collect();
-    let resident = || {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid));
-        let status = status.expect("the node runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a line");
-        line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") >> 10
-    };
+    let _clients: Vec<Client> = (0..20).map(flood).collect();
     for _ in 0..50 {
-        let mebibytes = resident();
+        let mebibytes = procfs::rss_bytes(node.pid).expect("the node runs") >> 20;
         assert!(mebibytes < 900, "{mebibytes} MiB");
         std::thread::sleep(Duration::from_millis(100));
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::cluster::{Client, Cluster, folder, until};
+use crate::support::{Client, Cluster, folder, until};
 
 /// Keys of the first and of the last of three groups.
 const FIRST: &str = "{b}key";
@@ -78,7 +78,7 @@ fn a_retried_script_publishes_and_is_counted_once() {
     });
     // Sent through the same leader, so it is ordered after the other messages.
     cluster.client(0).text(&["EVAL", "return redis.call('PUBLISH', 'news', 'end')", "1", FIRST]);
-    let next = || subscriber.next_line().lines().last().map(str::to_owned);
+    let next = || subscriber.receive().lines().last().map(str::to_owned);
     let mut published: Vec<_> = std::iter::from_fn(next).take_while(|last| last != "end").collect();
     published.sort();
     answered.sort();

@@ -4,8 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::thread;
 
-use crate::support::cluster::{Client, Cluster, folder, until};
-use crate::support::harness::kontiki;
+use crate::support::{Client, Cluster, folder, kontiki, until};
 
 const MEMORY_BYTES: u64 = 128 << 20;
 

@@ -2,8 +2,7 @@
 
 use std::io::ErrorKind;
 
-use crate::redis::administration::{Client, Redis};
-use crate::support::cluster::{self, Cluster, folder, until};
+use crate::support::{Client, Cluster, Redis, WireClient, folder, until};
 
 /// Commands that run in order on one connection.
 const COMMANDS: &str = "ACL WHOAMI
@@ -96,14 +95,14 @@ fn users_are_as_in_redis() {
     let Some(redis) = Redis::start() else { return };
     let (_root, dir) = folder();
     let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
-    let mut theirs = Client::new(&redis.address);
-    let mut ours = Client::new(&cluster.nodes[0].resp);
+    let mut theirs = WireClient::new(&redis.address);
+    let mut ours = WireClient::new(&cluster.nodes[0].resp);
     for command in COMMANDS.lines() {
         assert_eq!(ours.run(command), theirs.run(command), "{command}");
     }
     // Ignore timestamps and client details, which differ, and denials inside scripts, which Kontiki
     // does not log.
-    let listed = |client: &mut Client| {
+    let listed = |client: &mut WireClient| {
         let all = client.run("ACL LOG 128");
         let entries = all[1..].chunks(15).map(|entry| entry[..11].to_vec());
         entries.filter(|entry| entry[6] != "$lua").collect::<Vec<_>>()
@@ -123,7 +122,7 @@ fn what_a_user_may_do_is_known_at_every_node_at_once_and_stays() {
         assert_eq!(client.text(&["AUTH", "ann", "secret"]), "OK");
         client
     };
-    let hello = |client: &mut cluster::Client| client.run(&["HELLO", "3", "AUTH", "ann", "secret"]);
+    let hello = |client: &mut Client| client.run(&["HELLO", "3", "AUTH", "ann", "secret"]);
     assert!(hello(&mut cluster.client(1)).expect_err("nobody").contains("WRONGPASS"));
     for rule in ["on", ">secret", "+@all", "-@admin", "~a:*", "&*"] {
         assert_eq!(admin.text(&["ACL", "SETUSER", "ann", rule]), "OK");
@@ -149,7 +148,7 @@ fn what_a_user_may_do_is_known_at_every_node_at_once_and_stays() {
     // A subscriber that loses access to its channel is disconnected.
     assert_eq!(others[0].text(&["SUBSCRIBE", "news"]), "subscribe\nnews\n1");
     assert_eq!(admin.text(&["ACL", "SETUSER", "ann", "resetchannels"]), "OK");
-    let ended = others[0].next_message().expect_err("the end").kind();
+    let ended = others[0].try_receive().expect_err("the end").kind();
     assert!(matches!(ended, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{ended}");
     cluster.kill_all();
 
@@ -165,7 +164,7 @@ fn what_a_user_may_do_is_known_at_every_node_at_once_and_stays() {
     assert!(refusal.expect_err("nobody").contains("WRONGPASS"));
 }
 
-fn is_closed(client: &mut cluster::Client) -> bool {
+fn is_closed(client: &mut Client) -> bool {
     client.try_run(&["GET", "a:1"]).is_err()
 }
 
@@ -175,7 +174,7 @@ fn exec_checks_rights_again_as_redis_does() {
     let (_root, dir) = folder();
     let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
     let replies = |address: &str, change: &str| {
-        let (mut admin, mut user) = (Client::new(address), Client::new(address));
+        let (mut admin, mut user) = (WireClient::new(address), WireClient::new(address));
         admin.run("ACL SETUSER ann reset on nopass +@all ~* &*");
         admin.run("MSET a old b old");
         let script = "EVAL return{redis.pcall('GET','b')} 0";

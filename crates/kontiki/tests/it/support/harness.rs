@@ -1,12 +1,12 @@
-//! The small and full forms of a test.
+//! The test environment: the binary under test, and the small and full forms of a test.
 //!
 //! `cargo test` runs the small form. `cargo xtask acceptance` selects the full one with
 //! `KONTIKI_ACCEPTANCE=full`, and the release binary with `KONTIKI_BINARY`. Measurements are
 //! printed as `figure NAME VALUE` lines.
 
 use std::fmt::Display;
-use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 
 /// Returns whether the full form is selected.
 pub(crate) fn is_full() -> bool {
@@ -27,14 +27,18 @@ pub(crate) fn figure(name: &str, value: impl Display) {
     println!("figure {name} {value}");
 }
 
-/// Reports a test as skipped because a program is missing. Panics in CI, which installs them all.
-pub(crate) fn skipped(why: &str) {
-    assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "{why}");
-    report_skip(why);
+/// Returns the path of a file in `tests/golden`.
+pub(crate) fn golden(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
 }
 
-/// Reports a skip. Unlike `eprintln!`, this bypasses the harness, which hides a passing test's output.
-pub(crate) fn report_skip(why: &str) {
-    let thread = std::thread::current();
-    let _ = writeln!(std::io::stderr(), "SKIPPED {}: {why}", thread.name().unwrap_or_default());
+/// Runs a program to completion. Returns whether it succeeded and its combined output, or `None`
+/// if it is not installed.
+pub(crate) fn run(command: &mut Command) -> Option<(bool, String)> {
+    let output = match command.stdin(Stdio::null()).output() {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
+        output => output.expect("it runs"),
+    };
+    let said = [output.stdout, output.stderr].concat();
+    Some((output.status.success(), String::from_utf8_lossy(&said).into_owned()))
 }

@@ -1,4 +1,38 @@
 //! Fixtures shared by all integration tests.
 
-pub(crate) mod cluster;
-pub(crate) mod harness;
+mod client;
+mod cluster;
+mod harness;
+pub(crate) mod libraries;
+mod redis;
+mod release;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kontiki_testkit::wait;
+
+pub(crate) use client::{Client, WireClient};
+pub(crate) use cluster::Cluster;
+pub(crate) use harness::{amount, figure, golden, is_full, kontiki, run};
+pub(crate) use redis::Redis;
+pub(crate) use release::Release;
+
+/// A generous timeout, since the machine may be busy.
+pub(crate) const LIMIT: Duration = Duration::from_secs(120);
+
+/// Polls `probe` without sleeping until it returns a value. Panics after [`LIMIT`].
+#[track_caller]
+pub(crate) fn until<T>(condition: &str, probe: impl FnMut() -> Option<T>) -> T {
+    match wait::poll(LIMIT, Duration::ZERO, probe) {
+        Some(value) => value,
+        None => panic!("timed out waiting for {condition}"),
+    }
+}
+
+/// Creates a temporary directory, and returns its guard and its path.
+pub(crate) fn folder() -> (tempfile::TempDir, PathBuf) {
+    let root = tempfile::tempdir().expect("a folder");
+    let path = root.path().to_path_buf();
+    (root, path)
+}

@@ -8,7 +8,8 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::process::Process;
+use kontiki_testkit::process::Process;
+
 use super::{amount, figure, nothing_half_written, union, until};
 
 /// The course allows 45 s per case, and 120 s for the crash test. This machine may be busy.
@@ -117,7 +118,7 @@ fn word_count() {
 fn index() {
     let mut trial = Trial::start("indexer", 8);
     let mut workers = [1, 2].map(|number| trial.worker(number));
-    until("a worker's end", LIMIT, || workers.iter_mut().find_map(Process::ended));
+    until("a worker's end", LIMIT, || workers.iter_mut().find_map(Process::exit_status));
     trial.is_as_sequential("indexer");
     trial.driver_ends();
     for worker in &mut workers {
@@ -162,7 +163,7 @@ fn nobody_ends_early() {
     let mut workers = [1, 2, 3].map(|number| trial.worker(number));
     until("the first end", LIMIT, || {
         let mut all = workers.iter_mut().chain([&mut trial.driver]);
-        all.find_map(Process::ended)
+        all.find_map(Process::exit_status)
     });
     let first = union(&trial.output());
     trial.driver_ends();
@@ -181,10 +182,10 @@ fn calls_crash_and_stall() {
     let mut others = [2, 3, 4].map(|number| (number, trial.worker(number), None));
     let mut starts = 4;
     let begun = Instant::now();
-    while trial.driver.ended().is_none() {
+    while trial.driver.exit_status().is_none() {
         assert!(begun.elapsed() < LIMIT, "crash: {}", trial.driver.stderr());
         for (number, worker, ended) in &mut others {
-            if ended.is_none() && worker.ended().is_some() {
+            if ended.is_none() && worker.exit_status().is_some() {
                 *ended = Some(Instant::now());
             }
             if ended.is_some_and(|at: Instant| at.elapsed() > Duration::from_secs(1)) {

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use kontiki_testkit::process::Process;
 use serde_json::Value;
 
-use crate::mr::process::Process;
 use crate::mr::{kontiki, until};
 
 /// A generous timeout, since the machine may be busy.

@@ -1,0 +1,118 @@
+//! Stock client libraries, and a cluster to run them against.
+//!
+//! The libraries are installed once, in the target directory.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use kontiki_testkit::cluster::LocalCluster;
+use kontiki_testkit::process::Process;
+use kontiki_testkit::wait;
+use tempfile::TempDir;
+
+use super::{Client, folder, kontiki, run};
+
+/// A three-node cluster in a directory of its own, killed on drop.
+pub(crate) struct Store {
+    pub(crate) cluster: LocalCluster,
+    /// The nodes' Redis ports.
+    pub(crate) ports: Vec<String>,
+    _root: TempDir,
+}
+
+impl Store {
+    pub(crate) fn start(groups: u32) -> Self {
+        Self::with_memory(groups, "16MiB")
+    }
+
+    pub(crate) fn with_memory(groups: u32, memory: &str) -> Self {
+        let (root, dir) = folder();
+        let mut command = Command::new(kontiki());
+        command.args(["up", "--base-port", "0", "--memory", memory]);
+        command.args(["--groups", &groups.to_string(), "--dir"]).arg(dir.join("data"));
+        let cluster = LocalCluster::launch(Process::start(command, &dir.join("log")));
+        let ports = cluster.nodes.iter().map(|node| node.resp_port().to_owned()).collect();
+        let store = Self { cluster, ports, _root: root };
+        if groups > 1 {
+            store.await_leaders();
+        }
+        store
+    }
+
+    /// Waits until each node leads a group, and all nodes know the leaders.
+    fn await_leaders(&self) {
+        for node in &self.cluster.nodes {
+            wait::until("leaders on all nodes", Duration::from_secs(30), || {
+                // The line of a node without slots ends with its link state.
+                let nodes = Client::new(&node.resp).text(&["CLUSTER", "NODES"]);
+                (!nodes.contains("connected\n")).then_some(())
+            });
+        }
+    }
+
+    /// Runs a `kontiki cluster` command to completion.
+    pub(crate) fn cluster(&self, arguments: &[&str]) {
+        let mut command = Command::new(kontiki());
+        command.arg("cluster").args(arguments);
+        command.args(["--timeout", "120", "--addr", &self.cluster.nodes[0].grpc]);
+        let (success, output) = run(&mut command).expect("kontiki runs");
+        assert!(success, "{arguments:?}: {output}");
+    }
+}
+
+/// Returns the directory of the client scripts.
+pub(crate) fn scripts() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/clients")
+}
+
+/// Serializes installations across tests.
+pub(crate) static INSTALLING: Mutex<()> = Mutex::new(());
+
+/// Returns a directory that keeps installed packages between runs.
+pub(crate) fn installed(name: &str) -> PathBuf {
+    let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    std::fs::create_dir_all(&home).expect("a folder");
+    home
+}
+
+pub(crate) fn redis_py(script: &str) -> Option<Command> {
+    let mut command = Command::new(python("client-python", "redis-py/requirements.txt")?);
+    command.arg(scripts().join("redis-py").join(format!("{script}.py")));
+    Some(command)
+}
+
+/// Returns the interpreter of a virtual environment with these packages, or `None` if they cannot
+/// be installed.
+pub(crate) fn python(home: &str, requirements: &str) -> Option<PathBuf> {
+    let _one = INSTALLING.lock();
+    let home = installed(home);
+    let python = home.join("bin/python");
+    let requirements = scripts().join(requirements);
+    let install = |command: &mut Command| run(command).is_some_and(|(done, _)| done);
+    if !python.exists() && !install(Command::new("python3").args(["-m", "venv"]).arg(&home)) {
+        return None;
+    }
+    let quiet = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"];
+    if !install(Command::new(&python).args(quiet).arg("--requirement").arg(requirements)) {
+        return None;
+    }
+    Some(python)
+}
+
+pub(crate) fn ioredis(script: &str) -> Option<Command> {
+    let _one = INSTALLING.lock();
+    let home = installed("client-ioredis");
+    let script = format!("{script}.js");
+    for file in ["package.json", "package-lock.json", &script] {
+        std::fs::copy(scripts().join("ioredis").join(file), home.join(file)).expect("copied");
+    }
+    if !home.join("node_modules/ioredis").exists() {
+        let done = run(Command::new("npm").args(["ci", "--silent"]).current_dir(&home));
+        done.filter(|(done, _)| *done)?;
+    }
+    let mut command = Command::new("node");
+    command.arg(home.join(script));
+    Some(command)
+}

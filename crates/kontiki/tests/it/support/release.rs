@@ -1,0 +1,33 @@
+//! The binaries of past releases, which `cargo xtask released` builds.
+
+use std::path::{Path, PathBuf};
+
+use kontiki_testkit::skip::skipped;
+
+/// A commit that is treated as a release.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Release {
+    /// Commit ea28346, with cluster version 1: strings in one database.
+    First,
+    /// Commit 3559ac7, with cluster version 2.
+    Second,
+}
+
+impl Release {
+    /// Returns the release's binary, or `None` if it has not been built. That is an error if `CI`
+    /// is `true`.
+    pub(crate) fn program(self) -> Option<PathBuf> {
+        let (variable, name) = match self {
+            Self::First => ("KONTIKI_RELEASED", "kontiki"),
+            Self::Second => ("KONTIKI_RELEASED_3559AC7", "kontiki-3559ac7"),
+        };
+        let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
+        let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);
+        if !program.exists() {
+            let why = "the releases are not built: cargo xtask released";
+            skipped(why);
+            return None;
+        }
+        Some(program)
+    }
+}
