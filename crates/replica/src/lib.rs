@@ -13,19 +13,24 @@
 //!
 //! It also re-exports the client session from `kontiki-session`, including [`Connection`].
 
+mod blocking;
 mod clock;
+mod cluster;
 #[doc(hidden)]
 mod compat;
 mod core;
 mod effect;
-mod failure_detector;
 mod group;
+mod maxmemory;
 mod migrator;
 pub mod ownership;
 mod peer;
 pub mod placement;
+mod pubsub;
+mod replicas;
 mod routed_request;
-mod timers;
+mod routing;
+mod txn_recovery;
 
 pub use self::core::{Core, Opened};
 pub use effect::{Effect, Pace, ScriptTrace};

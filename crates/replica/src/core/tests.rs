@@ -4,8 +4,10 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use kontiki_kv::Reply;
+use kontiki_kv::command::Read;
 use kontiki_raft::{Base, Body, Membership, Message, StableStorage, StorageSpace, WriteBatch};
-use kontiki_types::{ClientId, Term};
+use kontiki_session::types::{Ask, Target};
+use kontiki_types::{ClientId, Incarnation, Index, Member, Term};
 
 use super::*;
 use crate::peer::{
@@ -112,7 +114,7 @@ fn a_client_for_whom_its_own_node_had_no_room_waits_there_later() {
         core.set_time(core.next_deadline(), LogTime(0));
         core.tick();
     }
-    assert!(core.leads(GROUP));
+    assert!(core.replicas.leads(GROUP));
     let asker = Asker { life: BootId { incarnation: Incarnation(2), boot: 1 }, number: 1 };
     let from_another_node = |core: &mut Core, read: Read| {
         let mut bytes = Vec::new();
@@ -215,7 +217,7 @@ fn a_node_that_comes_back_with_space_is_believed() {
         (3, StorageSpace::Reserved),
     ] {
         let life = BootId { incarnation: Incarnation(2), boot };
-        core.walls.hear(core.now, NodeId(2), LogTime(0));
+        core.nodes.record_contact(NodeId(2), LogTime(0), core.now);
         core.on_gossip(
             NodeId(2),
             Gossip {
@@ -233,6 +235,6 @@ fn a_node_that_comes_back_with_space_is_believed() {
                 mail_before_restart: None,
             },
         );
-        assert_eq!(core.groups.get_mut(GROUP).unwrap().raft().storage_space(), space);
+        assert_eq!(core.replicas.get_mut(GROUP).unwrap().raft().storage_space(), space);
     }
 }

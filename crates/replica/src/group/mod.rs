@@ -34,7 +34,6 @@ use kontiki_types::{
 
 use crate::clock::{GroupClock, WallClocks};
 use crate::effect::Effect;
-use crate::failure_detector::Quiescence;
 use crate::peer::Frames;
 use crate::routed_request::{ReturnReason, Returned, Routed};
 use eviction::Eviction;
@@ -218,6 +217,15 @@ pub(crate) struct Group {
     persist_asked: Option<(Index, Instant)>,
     /// This group's entries in the node-level indexes.
     pub(crate) scheduled: Scheduled,
+}
+
+/// The local replica's role in a quiescent group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Quiescence {
+    /// Leader, with the nodes that host the other replicas.
+    Leading(Vec<NodeId>),
+    /// Follower of a leader on the given node.
+    Following(NodeId),
 }
 
 /// The values under which a group is registered in the node's timers, failure detector and write

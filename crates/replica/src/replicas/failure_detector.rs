@@ -13,15 +13,7 @@ use std::time::Duration;
 use kontiki_types::{GroupId, Instant, NodeId};
 
 use crate::clock::WallClocks;
-
-/// The local replica's role in a quiescent group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Quiescence {
-    /// Leader, with the nodes that host the other replicas.
-    Leading(Vec<NodeId>),
-    /// Follower of a leader on the given node.
-    Following(NodeId),
-}
+use crate::group::Quiescence;
 
 /// The peers that this node monitors, and those that it must send keepalives to.
 #[derive(Debug, Default)]

@@ -35,6 +35,11 @@ impl ParkedRequests {
         Self { writes, reads, probe: None, not_before, patience: PROBE_EVERY }
     }
 
+    /// Returns whether no probe is in flight and the backoff has passed.
+    pub(super) fn is_probe_due(&self, now: Instant) -> bool {
+        self.probe.is_none() && self.not_before <= now
+    }
+
     /// Backs off exponentially after a failed probe.
     pub(super) fn put_off(&mut self, now: Instant) {
         self.not_before = self.not_before.max(now + self.patience);

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kontiki_kv::command::Parsed;
+use kontiki_kv::command::{Parsed, Read};
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, Instant, LogTime, NodeId};
 
@@ -42,6 +42,14 @@ pub(crate) struct Waiter {
     /// Whether the client should also be woken for errors.
     pub(crate) is_new: bool,
     pub(crate) attempts: Vec<Parsed>,
+}
+
+impl Waiter {
+    /// Converts a [`Read::Wait`] into a waiter.
+    pub(crate) fn from_read(read: &Read) -> Option<Self> {
+        let Read::Wait { client, since, is_new, attempts } = read else { return None };
+        Some(Self { client: *client, since: *since, is_new: *is_new, attempts: attempts.clone() })
+    }
 }
 
 /// A wake-up, with the index of the attempt that can now succeed.

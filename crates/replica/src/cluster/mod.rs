@@ -1,0 +1,18 @@
+//! A node's view of the cluster, and its own startup and shutdown.
+
+mod catch_up;
+pub(crate) mod disk_space;
+pub(crate) mod drain;
+mod gossip;
+mod key_counts;
+mod nodes;
+mod slot_load;
+mod version;
+
+pub(crate) use catch_up::CatchUp;
+pub(crate) use drain::Drain;
+pub(crate) use gossip::GossipState;
+pub(crate) use key_counts::RemoteKeys;
+pub(crate) use nodes::{InfoUpdate, Nodes};
+pub(crate) use slot_load::LoadStats;
+pub(crate) use version::VersionView;

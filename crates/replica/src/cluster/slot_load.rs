@@ -1,0 +1,71 @@
+//! Per-slot load statistics, measured in recent requests.
+//!
+//! Each node counts its own clients' requests, halves the counts whenever it gossips them, and sums
+//! the counts of all nodes. They feed operator-initiated rebalancing; load alone never triggers a
+//! migration.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kontiki_shard::balance::{Loads, SlotLoad};
+use kontiki_types::{Instant, NodeId, SLOTS, Slot};
+
+/// Interval between load reports, while there is any load.
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long a report stays valid.
+const REPORT_LIFETIME: Duration = Duration::from_secs(10);
+
+/// Maximum number of slots per report. The busiest are chosen.
+const SLOTS_MAX: usize = 4096;
+
+/// The local request counts, and the latest report of each node.
+#[derive(Debug, Default)]
+pub(crate) struct LoadStats {
+    /// Request counts, indexed by slot. Empty until the first request.
+    counts: Vec<u32>,
+    report_at: Instant,
+    reports: BTreeMap<NodeId, (Instant, Vec<(Slot, u32)>)>,
+}
+
+impl LoadStats {
+    pub(crate) fn count_request(&mut self, slot: Slot) {
+        if self.counts.is_empty() {
+            self.counts.resize(usize::from(SLOTS), 0);
+        }
+        if let Some(count) = self.counts.get_mut(usize::from(slot.get())) {
+            *count = count.saturating_add(1);
+        }
+    }
+
+    /// Returns the busiest slots and halves all counts, if a report is due.
+    pub(crate) fn take_report(&mut self, now: Instant) -> Option<Vec<(Slot, u32)>> {
+        if self.report_at > now || self.counts.is_empty() {
+            return None;
+        }
+        self.report_at = now + REPORT_INTERVAL;
+        let slots = (0..SLOTS).filter_map(Slot::new);
+        let mut busiest: Vec<(Slot, u32)> =
+            slots.zip(self.counts.iter().copied()).filter(|(_, count)| *count > 0).collect();
+        self.counts.iter_mut().for_each(|count| *count /= 2);
+        busiest.sort_unstable_by_key(|(slot, count)| (u32::MAX - count, *slot));
+        busiest.truncate(SLOTS_MAX);
+        // Without load there is no report, and the previous one expires on its own.
+        (!busiest.is_empty()).then_some(busiest)
+    }
+
+    pub(crate) fn record_report(&mut self, from: NodeId, report: Vec<(Slot, u32)>, now: Instant) {
+        self.reports.insert(from, (now, report));
+    }
+
+    /// Returns the load per slot, summed over the valid reports.
+    pub(crate) fn loads(&self, now: Instant) -> Loads {
+        let mut loads = Loads::new();
+        let valid = self.reports.values().filter(|(at, _)| now.since(*at) < REPORT_LIFETIME);
+        for (slot, requests) in valid.flat_map(|(_, report)| report) {
+            let load: &mut SlotLoad = loads.entry(*slot).or_default();
+            load.work = load.work.saturating_add(u64::from(*requests));
+        }
+        loads
+    }
+}

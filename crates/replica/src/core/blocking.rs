@@ -1,0 +1,202 @@
+//! Registration and wake-up of blocked clients ([`crate::blocking`]).
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kontiki_kv::command::Read;
+use kontiki_kv::{Outcome, Reply};
+use kontiki_session::types::{Answer, Caller, Failure, Question, Target};
+use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{GroupId, Instant, NodeId};
+
+use super::Core;
+use super::internal::InternalCaller;
+use crate::blocking::{Waiter, WakeTarget, Wakeup};
+use crate::effect::Effect;
+use crate::peer::{Asker, Forwarded, ForwardedAnswer};
+use crate::routing::forwarding::encode_read;
+
+// The gateway's side.
+impl Core {
+    /// Registers a local blocked client, or cancels its registration if `read` has no attempts.
+    pub(super) fn register_blocked(&mut self, to: Target, caller: Caller, read: Read) {
+        if matches!(&read, Read::Wait { attempts, .. } if attempts.is_empty()) {
+            if let Some((number, group, leader)) = self.blocked_clients.cancel(caller) {
+                self.send_registration(group, leader, number, &read);
+            }
+            return;
+        }
+        if self.blocked_clients.len() >= self.config.waiting_max {
+            return self.answer(caller, Answer::Failed(Failure::Overloaded));
+        }
+        let number = self.internal.next_number();
+        self.blocked_clients.insert(number, caller, to, read, self.now);
+        self.register_with_leader(number);
+    }
+
+    /// Registers a client with the leader of the group that owns its keys.
+    fn register_with_leader(&mut self, number: u64) {
+        let Some((target, tries)) = self.blocked_clients.target(number) else { return };
+        let leader = self.gossip.owner(target).and_then(|group| {
+            let known = self.leader(group).map(|leader| leader.node);
+            // After a failed try, trust the known leader only if it is this node.
+            let known = known.filter(|node| tries == 0 || *node == self.nodes.id());
+            Some((group, known.or_else(|| self.next_node(group, tries))?))
+        });
+        let timeout = match leader {
+            Some(_) => self.config.retry_after,
+            None => self.config.retry_interval,
+        };
+        let read = self.blocked_clients.record_attempt(number, leader, self.now + timeout);
+        if let (Some((group, node)), Some(read)) = (leader, read) {
+            let read = read.clone();
+            self.send_registration(group, node, number, &read);
+        }
+    }
+
+    fn send_registration(&mut self, group: GroupId, node: NodeId, number: u64, read: &Read) {
+        if node != self.nodes.id() {
+            let asker = Asker { life: self.nodes.boot_id(), number };
+            let request = Forwarded { asker, group, wait_ms: 0, what: encode_read(read) };
+            self.frames.to(node).ask(&request);
+        } else if let Some(waiter) = Waiter::from_read(read) {
+            self.enqueue_waiter(group, WakeTarget::Here(number), waiter);
+        }
+    }
+
+    /// Handles the leader's acknowledgement, wake-up or rejection.
+    pub(super) fn on_registration_answer(&mut self, number: u64, answer: &ForwardedAnswer) {
+        let retry_interval = self.config.retry_interval;
+        let reply = self.blocked_clients.on_answer(number, answer, self.now, retry_interval);
+        if let Some((caller, reply)) = reply {
+            self.answer(caller, Answer::Reply(reply));
+        }
+    }
+
+    /// Refreshes the registrations that are due.
+    pub(super) fn refresh_registrations(&mut self) {
+        let Some(due) = self.blocked_clients.poll(self.now) else { return };
+        due.into_iter().for_each(|number| self.register_with_leader(number));
+        self.blocked_clients.reschedule();
+    }
+
+    /// Registers the clients blocked on these groups again, since their leaders may have changed.
+    pub(super) fn reregister_for_leaders(&mut self, groups: &BTreeSet<GroupId>) {
+        if !injected(InjectedBug::WaitersOfOldLeader) {
+            self.reregister(self.blocked_clients.affected_by(groups));
+        }
+    }
+
+    /// Registers clients with the new owners of their slots after a configuration change.
+    pub(super) fn reregister_for_owners(&mut self) {
+        if !injected(InjectedBug::WaitersLeftBehind) {
+            self.reregister(self.blocked_clients.misrouted(|target| self.gossip.owner(target)));
+        }
+    }
+
+    fn reregister(&mut self, numbers: Vec<u64>) {
+        for number in numbers {
+            self.blocked_clients.reset_tries(number);
+            self.register_with_leader(number);
+        }
+    }
+}
+
+// The leader's side.
+impl Core {
+    /// Handles a blocked client's registration for a group that this node is believed to lead.
+    pub(super) fn enqueue_waiter(&mut self, group: GroupId, whom: WakeTarget, waiter: Waiter) {
+        if !self.replicas.leads(group) {
+            return self.notify_waiter(whom, ForwardedAnswer::NotHere(self.gossip.epoch()));
+        }
+        let line = self.wait_queues.get_or_create(group);
+        if waiter.attempts.is_empty() {
+            let key = line.remove(whom);
+            return self.query_keys(group, key);
+        }
+        if line.len() >= self.config.waiting_max {
+            return self.notify_waiter(whom, ForwardedAnswer::Failed(Failure::Overloaded));
+        }
+        let keys = line.add(whom, waiter);
+        self.notify_waiter(whom, ForwardedAnswer::Reply(Reply::Nil));
+        self.query_keys(group, keys);
+    }
+
+    fn notify_waiter(&mut self, whom: WakeTarget, answer: ForwardedAnswer) {
+        match whom {
+            WakeTarget::Here(number) => self.on_registration_answer(number, &answer),
+            WakeTarget::Node(node, asker) => self.frames.to(node).answer(asker, &answer),
+        }
+    }
+
+    /// Reports changes to keys that have blocked clients.
+    pub fn changed(&mut self, group: GroupId, keys: Vec<Bytes>) {
+        self.query_keys(group, keys);
+    }
+
+    /// Queries the state machine for the number of clients that each key can serve.
+    fn query_keys(&mut self, group: GroupId, keys: impl IntoIterator<Item = Bytes>) {
+        let Some(line) = self.wait_queues.get_mut(group) else { return };
+        let mut reads = Vec::new();
+        for key in keys {
+            let Some(attempts) = line.look(&key) else { continue };
+            let caller = self.internal.register(InternalCaller::KeyQuery(group, key));
+            let read = Read::Ready { attempts, watches: true };
+            let to = Target::Replica(group);
+            reads.push(Question { caller, read, to, give_up: Instant::MAX });
+        }
+        if !reads.is_empty() {
+            let log_time = self.log_time(group);
+            self.effects.push(Effect::Query { group, log_time, reads });
+        }
+    }
+
+    /// Handles the result of a key query.
+    pub(super) fn on_key_counts(&mut self, group: GroupId, key: &Bytes, answer: Answer) {
+        let Answer::Reply(Reply::Array(counts)) = answer else {
+            return self.dismiss_waiters(group, key);
+        };
+        let count = |reply| if let Reply::Integer(count) = reply { count } else { 0 };
+        let counts: Vec<i64> = counts.into_iter().map(count).collect();
+        let Some(line) = self.wait_queues.get_mut(group) else { return };
+        let (calls, is_changed) = line.found(key, &counts, self.now);
+        self.send_wakeups(group, calls);
+        if is_changed {
+            self.query_keys(group, [key.clone()]);
+        }
+    }
+
+    /// Rejects the clients blocked on a key whose slot is not served here, so that they register
+    /// again.
+    pub(super) fn dismiss_waiters(&mut self, group: GroupId, key: &Bytes) {
+        let Some(line) = self.wait_queues.get_mut(group) else { return };
+        for whom in line.dismiss(key) {
+            self.notify_waiter(whom, ForwardedAnswer::NotHere(self.gossip.epoch()));
+        }
+    }
+
+    fn send_wakeups(&mut self, group: GroupId, calls: Vec<Wakeup>) {
+        for Wakeup { whom, attempt } in calls {
+            let attempt = i64::try_from(attempt).unwrap_or(i64::MAX);
+            self.notify_waiter(whom, ForwardedAnswer::Reply(Reply::Integer(attempt)));
+        }
+        self.wait_queues.schedule_timeout(group);
+    }
+
+    /// Completes the wake-ups of clients whose commands have been applied.
+    pub(super) fn complete_wakeups(&mut self, group: GroupId, outcomes: &[Outcome]) {
+        if let Some(keys) = self.wait_queues.complete_wakeups(group, outcomes) {
+            self.query_keys(group, keys);
+        }
+    }
+
+    /// Resends the wake-ups that have timed out.
+    pub(super) fn resend_wakeups(&mut self) {
+        for group in self.wait_queues.poll(self.now) {
+            let Some(queue) = self.wait_queues.get_mut(group) else { continue };
+            let (wakeups, keys) = queue.overdue(self.now);
+            self.send_wakeups(group, wakeups);
+            self.query_keys(group, keys);
+        }
+    }
+}

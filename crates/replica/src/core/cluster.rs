@@ -1,0 +1,205 @@
+//! Cluster membership of nodes: discovery, removal, startup, shutdown and upgrades.
+//!
+//! A node is omitted from slot maps and status output once a configuration records its removal. It
+//! still receives messages while it is alive, so that it learns of the removal and exits. After
+//! that it is forgotten.
+
+use kontiki_session::types::{ClientKind, NodeInfo, Readiness};
+use kontiki_shard::Configuration;
+use kontiki_types::{ClusterVersion, GroupId, Incarnation, NodeId};
+
+use super::Core;
+use crate::cluster::{InfoUpdate, VersionView, drain};
+use crate::effect::Effect;
+use crate::group::Group;
+use crate::ownership::CONTROLLER;
+use crate::placement;
+
+// The known nodes.
+impl Core {
+    /// Returns this node's info.
+    pub fn me(&self) -> &NodeInfo {
+        self.nodes.me()
+    }
+
+    /// Returns all known nodes, including this one, each with whether it is believed to be alive.
+    /// Removed nodes are omitted.
+    pub fn nodes(&self) -> Vec<(NodeInfo, bool)> {
+        let others =
+            self.nodes.peers().filter(|info| !self.gossip.is_removed(info.id, info.incarnation));
+        let others = others.map(|info| (info.clone(), self.nodes.is_alive(info.id, self.now)));
+        let mut nodes: Vec<_> = others.chain([(self.nodes.me().clone(), true)]).collect();
+        nodes.sort_by_key(|(info, _)| info.id);
+        nodes
+    }
+
+    /// Returns a node's addresses and status.
+    pub fn node(&self, id: NodeId) -> Option<&NodeInfo> {
+        self.nodes.get(id)
+    }
+
+    /// Returns the incarnation of a node's data directory, if known.
+    pub fn incarnation(&self, id: NodeId) -> Option<Incarnation> {
+        self.node(id).map(|info| info.incarnation)
+    }
+
+    /// Returns how many milliseconds the local wall clock is ahead of the cluster's median,
+    /// negative if it is behind. Returns `None` if no peer has been sampled recently.
+    pub fn clock_ahead(&self) -> Option<i64> {
+        self.nodes.clocks().ahead(self.now, self.wall)
+    }
+
+    /// Notifies `to`, or all peers, that a client of this kind has requested the slot map.
+    pub fn tell_asked(&mut self, to: Option<NodeId>, kind: &ClientKind) {
+        for peer in self.nodes.peer_ids().filter(|peer| to.is_none_or(|to| to == *peer)) {
+            self.frames.to(peer).asked(kind);
+        }
+    }
+
+    /// Handles a node that introduced itself outside the peer transport, which rejects unknown
+    /// incarnations. A new incarnation is accepted only if the known one is no longer alive.
+    pub fn introduced(&mut self, info: NodeInfo) {
+        let known = self.nodes.peer(info.id);
+        let is_new = known.is_none_or(|known| known.incarnation != info.incarnation);
+        if is_new && !self.nodes.is_alive(info.id, self.now) && !info.grpc.is_empty() {
+            self.on_node_info(info.id, info);
+        }
+    }
+
+    pub(super) fn on_node_info(&mut self, from: NodeId, mut info: NodeInfo) {
+        if info.id == self.nodes.id() || self.gossip.is_removed(info.id, info.incarnation) {
+            return;
+        }
+        match self.nodes.merge(from, &mut info) {
+            InfoUpdate::Ignored => return,
+            InfoUpdate::Changed => {}
+            InfoUpdate::Restarted => self.on_peer_down(info.id),
+        }
+        self.gossip.routing_changed();
+        self.effects.push(Effect::Info(info));
+        self.upgrade_cluster_version();
+    }
+
+    /// Handles a peer that timed out or restarted: wakes the quiescent groups that it led, so that
+    /// they probe their leader.
+    pub(super) fn on_peer_down(&mut self, node: NodeId) {
+        for group in self.failure_detector.under(node) {
+            self.with_group(group, |group, node| group.leader_is_silent(node));
+        }
+    }
+
+    /// Forgets removed nodes that are no longer alive.
+    pub(super) fn forget_removed_nodes(&mut self) {
+        if self.gossip.configuration().map(Configuration::gone).is_none_or(<[_]>::is_empty) {
+            return;
+        }
+        let removed = self.nodes.peers().filter(|peer| {
+            self.gossip.is_removed(peer.id, peer.incarnation)
+                && !self.nodes.is_alive(peer.id, self.now)
+        });
+        let removed: Vec<NodeId> = removed.map(|peer| peer.id).collect();
+        for node in removed {
+            self.nodes.forget(node);
+            self.effects.push(Effect::Forget(node));
+        }
+    }
+
+    /// Returns the peers without a replica of a group, or none unless this node leads it.
+    pub(super) fn peers_without_replica(&self, group: GroupId) -> Vec<NodeId> {
+        let Some(group) = self.replicas.get(group).filter(|group| group.is_leader()) else {
+            return Vec::new();
+        };
+        let members: Vec<NodeId> =
+            group.consensus().membership().members().map(|member| member.node).collect();
+        self.nodes.peer_ids().filter(|peer| !members.contains(peer)).collect()
+    }
+}
+
+// Startup and shutdown.
+impl Core {
+    /// Marks the node as ready and notifies its peers once every local replica has a leader and has
+    /// caught up.
+    pub(super) fn poll_catch_up(&mut self) {
+        if self.nodes.me().readiness != Readiness::Starting {
+            return self.catch_up.stop();
+        }
+        let is_caught_up = || self.replicas.values().all(Group::is_caught_up_with_leader);
+        if self.catch_up.poll(self.now, is_caught_up) {
+            self.nodes.set_readiness(Readiness::Ready, self.now);
+            self.replicas.finish_starting();
+            self.gossip.routing_changed();
+        }
+    }
+
+    /// Starts a graceful shutdown: notifies the peers immediately, and transfers all leaderships
+    /// away. The node keeps serving meanwhile.
+    pub fn retire(&mut self) {
+        if self.nodes.me().readiness != Readiness::Stopping {
+            self.nodes.set_readiness(Readiness::Stopping, self.now);
+            self.gossip.routing_changed();
+            self.drain.start(self.now);
+        }
+    }
+
+    /// Returns whether the node is stopping and leads no group that another node could take over.
+    pub fn has_retired(&self) -> bool {
+        self.nodes.me().readiness == Readiness::Stopping
+            && drain::is_complete(&self.replicas, &self.nodes, self.now)
+    }
+
+    /// Starts a round of leadership transfers, if the node is shutting down and one is due.
+    pub(super) fn transfer_leaderships(&mut self) {
+        if !self.drain.poll(self.now)
+            || self.replicas.led().all(|(_, group)| group.consensus().is_transferring())
+        {
+            return;
+        }
+        let controller = self.replicas.voters(CONTROLLER).unwrap_or_default();
+        let preferred = self
+            .gossip
+            .configuration()
+            .map(|configuration| placement::leaders(configuration, &controller, &self.nodes()))
+            .unwrap_or_default();
+        let transfers = drain::plan_transfers(&self.replicas, &self.nodes, &preferred, self.now);
+        for (id, successor) in transfers {
+            // A rejected transfer is retried in the next round.
+            self.with_group(id, |group, node| group.raft().transfer(node.now, successor).is_ok());
+        }
+    }
+}
+
+// The cluster version.
+impl Core {
+    pub(super) fn versions(&self) -> VersionView<'_> {
+        VersionView::new(&self.nodes, &self.gossip, &self.replicas)
+    }
+
+    /// Upgrades the data directory and the locally led groups as far as the other nodes allow.
+    pub(super) fn upgrade_cluster_version(&mut self) {
+        if let Some(version) = self.versions().directory_upgrade() {
+            self.effects.push(Effect::RaiseDirectory(version));
+        }
+        for group in self.replicas.select(Group::is_leader) {
+            self.upgrade_group(group);
+        }
+    }
+
+    /// Upgrades a locally led group to the version that all relevant nodes have promised.
+    pub(super) fn upgrade_group(&mut self, id: GroupId) {
+        if let Some(version) = self.versions().group_upgrade(id) {
+            self.with_group(id, |group, node| group.raise(version, node));
+        }
+    }
+
+    /// Reports that the data directory has durably been upgraded to `version`.
+    pub fn directory_raised(&mut self, version: ClusterVersion) {
+        self.nodes.set_cluster_version(version, self.now);
+        self.gossip.routing_changed();
+    }
+
+    /// Reports a group's cluster version as of the last applied entry.
+    pub fn raised(&mut self, group: GroupId, level: ClusterVersion) {
+        self.with_group(group, |group, _| group.raised(level));
+        self.gossip.routing_changed();
+    }
+}

@@ -1,0 +1,176 @@
+//! Both ends of request forwarding ([`crate::routing::forwarding`]).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kontiki_kv::command::Read;
+use kontiki_kv::{Body, Proposal};
+use kontiki_session::types::{Answer, Ask, Failure, SessionWrite, Target};
+use kontiki_types::{GroupId, NodeId};
+
+use super::Core;
+use super::internal::InternalCaller;
+use crate::blocking::{Waiter, WakeTarget};
+use crate::group::is_sound;
+use crate::peer::{Asker, Forwarded, ForwardedAnswer, ForwardedRequest};
+use crate::routed_request::{ReturnReason, Routed};
+use crate::routing::forwarding;
+
+impl Core {
+    /// Forwards a request to another node.
+    pub(super) fn forward(&mut self, group: GroupId, routed: Routed) {
+        if self.reject_if_overloaded(&routed) {
+            return;
+        }
+        let number = self.internal.next_number();
+        self.forwarder.insert(number, group, routed, self.now);
+        self.forward_next(number);
+        self.router.schedule(self.now + self.config.retry_interval);
+    }
+
+    /// Resends the forwarded requests that have gone unanswered for too long.
+    pub(super) fn resend_forwarded(&mut self) {
+        for number in self.forwarder.overdue(self.now, self.config.retry_after) {
+            self.forward_next(number);
+        }
+    }
+
+    /// Sends a forwarded request to the next candidate node.
+    fn forward_next(&mut self, number: u64) {
+        let Some(request) = self.forwarder.get(number) else { return };
+        let to = self.next_node(request.group(), request.tries());
+        let id = Asker { life: self.nodes.boot_id(), number };
+        self.forwarder.send(id, to, self.now, &self.config, &mut self.frames);
+    }
+
+    /// Returns the node to try for a group after `tries` attempts.
+    pub(super) fn next_node(&self, group: GroupId, tries: usize) -> Option<NodeId> {
+        forwarding::next_node(group, tries, &self.nodes, &self.gossip, self.now)
+    }
+
+    /// Handles the answer to a forwarded request.
+    pub(super) fn on_forwarded_answer(&mut self, from: NodeId, id: Asker, answer: ForwardedAnswer) {
+        if id.life != self.nodes.boot_id() {
+            return;
+        }
+        let number = id.number;
+        if self.blocked_clients.contains(number) {
+            return self.on_registration_answer(number, &answer);
+        }
+        let Some(request) = self.forwarder.get(number) else { return };
+        // If the only node that ever received the write rejects it, it is in no log.
+        let is_definite = request.was_sent_only_to(from);
+        // Large replies are cheaper to read locally. One that was too large to forward is retried
+        // locally right away.
+        if request.is_read() && answer.is_large() && self.replicas.serves(request.group()) {
+            self.forwarder.on_large_reply(self.now);
+            if let ForwardedAnswer::Failed(_) = answer
+                && let Some(request) = self.forwarder.remove(number)
+            {
+                return self.route(request.into_routed());
+            }
+        }
+        match answer {
+            ForwardedAnswer::Reply(reply) => self.finish_forwarded(number, Answer::Reply(reply)),
+            ForwardedAnswer::Closed { slot, gate } => {
+                let Some(request) = self.forwarder.remove(number) else { return };
+                let returned = request.into_returned(ReturnReason::Closed(slot, gate));
+                self.queues.returned.push_back(returned);
+            }
+            ForwardedAnswer::SentBack => {
+                let Some(request) = self.forwarder.remove(number) else { return };
+                let returned = request.into_returned(ReturnReason::SentBack);
+                // The write's predecessor is missing, so resend the client's earlier writes.
+                if let Ask::Write(write) = &returned.routed.ask {
+                    for predecessor in self.forwarder.predecessors(write.client, write.seq) {
+                        self.forward_next(predecessor);
+                    }
+                }
+                self.queues.returned.push_back(returned);
+            }
+            ForwardedAnswer::NotHere(epoch) => {
+                if epoch > self.gossip.epoch() {
+                    self.request_gossip(from);
+                }
+                self.retry_forwarded(number, is_definite);
+            }
+            ForwardedAnswer::Failed(failure) => match failure {
+                // A duplicate of the request will get the answer on that node.
+                Failure::Superseded => {}
+                Failure::Unavailable | Failure::NotHere => {
+                    self.retry_forwarded(number, is_definite);
+                }
+                // An earlier attempt may be in a log, so these rejections are not final.
+                Failure::StorageFull | Failure::OutOfMemory | Failure::TooLarge if !is_definite => {
+                    self.retry_forwarded(number, false);
+                }
+                // Overload is temporary, so retry.
+                Failure::Overloaded => self.retry_forwarded(number, is_definite),
+                failure => self.finish_forwarded(number, Answer::Failed(failure)),
+            },
+        }
+    }
+
+    fn finish_forwarded(&mut self, number: u64, answer: Answer) {
+        if let Some(request) = self.forwarder.remove(number) {
+            self.answer(request.into_routed().caller, answer);
+        }
+    }
+
+    /// Tries the next node after a forwarded request was rejected. `is_definite` means that no node
+    /// holds a copy.
+    fn retry_forwarded(&mut self, mut number: u64, is_definite: bool) {
+        if is_definite {
+            let new_number = self.internal.next_number();
+            self.forwarder.renumber(number, new_number);
+            number = new_number;
+        }
+        let retry_at = self.now + self.config.retry_interval;
+        if self.forwarder.on_rejected(number, self.nodes.peers().len(), retry_at) {
+            self.forward_next(number);
+        }
+    }
+
+    /// Handles a request forwarded by a peer.
+    pub(super) fn on_forwarded_request(&mut self, from: NodeId, passed: Forwarded) {
+        let Forwarded { asker, group, wait_ms, what } = passed;
+        let is_here = self.replicas.serves(group);
+        let ask = match what {
+            ForwardedRequest::Read(bytes) => Read::decode(&bytes).ok().map(Ask::Read),
+            ForwardedRequest::Write(proposal) => decode_write(proposal).map(Ask::Write),
+        };
+        let Some(ask) = ask.filter(|_| is_here) else {
+            let answer = ForwardedAnswer::NotHere(self.gossip.epoch());
+            return self.frames.to(from).answer(asker, &answer);
+        };
+        if let Ask::Read(read) = &ask
+            && let Some(waiter) = Waiter::from_read(read)
+        {
+            return self.enqueue_waiter(group, WakeTarget::Node(from, asker), waiter);
+        }
+        if self.internal.len() >= self.config.waiting_max {
+            let answer = ForwardedAnswer::Failed(Failure::Overloaded);
+            return self.frames.to(from).answer(asker, &answer);
+        }
+        let wait = Duration::from_millis(u64::from(wait_ms)).min(self.config.request_timeout);
+        let routed = Routed {
+            caller: self.internal.register(InternalCaller::Peer(from, asker)),
+            to: Target::Group(group),
+            ask,
+            give_up: self.now + wait,
+            attempts: 0,
+        };
+        self.submit(group, routed);
+    }
+}
+
+/// Decodes a forwarded proposal as a write. Returns `None` if this release cannot apply it.
+fn decode_write(proposal: Bytes) -> Option<SessionWrite> {
+    if !is_sound(&proposal) {
+        return None;
+    }
+    match Proposal::decode(&proposal).ok()?.body {
+        Body::Write(write) => Some(SessionWrite { client: write.client, seq: write.seq, proposal }),
+        _ => None,
+    }
+}

@@ -1,0 +1,57 @@
+//! Requests that the core issues itself, or on behalf of a peer.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kontiki_session::types::{Caller, Target};
+use kontiki_types::{GroupId, NodeId};
+
+use crate::peer::Asker;
+use crate::txn_recovery::RecoveryStep;
+
+/// The recipient of an answer to an internal request.
+#[derive(Debug)]
+pub(super) enum InternalCaller {
+    /// A peer that forwarded the request.
+    Peer(NodeId, Asker),
+    /// The caller whose request is the probe for its slot.
+    Probe(Caller, Target),
+    /// The clients blocked on this key of the group.
+    KeyQuery(GroupId, Bytes),
+    /// A step of 2PC recovery, with its sequence number if it is a write.
+    TxnRecovery(RecoveryStep, Option<u64>),
+}
+
+/// The outstanding internal requests, and the source of all request numbers in this boot.
+#[derive(Debug, Default)]
+pub(super) struct InternalRequests {
+    callers: BTreeMap<u64, InternalCaller>,
+    last_number: u64,
+}
+
+impl InternalRequests {
+    pub(super) fn len(&self) -> usize {
+        self.callers.len()
+    }
+
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    /// Registers an internal request under a new number, and returns its caller.
+    pub(super) fn register(&mut self, recipient: InternalCaller) -> Caller {
+        let number = self.next_number();
+        self.insert(number, recipient)
+    }
+
+    /// Registers an internal request under `number`, and returns its caller.
+    pub(super) fn insert(&mut self, number: u64, recipient: InternalCaller) -> Caller {
+        self.callers.insert(number, recipient);
+        Caller::inward(number)
+    }
+
+    pub(super) fn remove(&mut self, number: u64) -> Option<InternalCaller> {
+        self.callers.remove(&number)
+    }
+}

@@ -1,0 +1,279 @@
+//! The local replicas: their lifecycle, the completions of their effects, and their status.
+
+use bytes::Bytes;
+use kontiki_kv::{Checked, Outcome};
+use kontiki_raft::{Entries, Raft, Receipt, RestartError, SnapshotMeta};
+use kontiki_session::types::{Caller, ChangeFailure, ChangeKind, Readiness};
+use kontiki_shard::SlotSet;
+use kontiki_types::injection::{InjectedBug, injected};
+use kontiki_types::{GroupId, Index, LogId, LogTime, Member, ReplicaId};
+
+use super::{Core, Opened};
+use crate::effect::{Effect, ScriptTrace};
+use crate::group::{AppliedState, Group, GroupStatus, Speculation};
+
+// Lifecycle and membership.
+impl Core {
+    /// Starts a replica.
+    ///
+    /// # Errors
+    /// Fails if the recovered state is inconsistent.
+    pub fn open(&mut self, opened: Opened) -> Result<(), RestartError> {
+        let Opened { group, raft, recovered, applied, level, log_time, next_due, seed } = opened;
+        let me = raft.me;
+        let raft = Raft::new(raft, recovered, seed, self.now)?;
+        let config = self.config.clone();
+        let state = AppliedState { applied, level, log_time, next_due };
+        let mut replica = Group::new(group, config, me, raft, state, self.now);
+        replica.starts(self.nodes.me().readiness == Readiness::Starting);
+        self.replicas.insert(group, replica);
+        self.refresh_voters(group);
+        self.refresh_space_of(group);
+        self.queues.leader_changes.push(group);
+        Ok(())
+    }
+
+    /// Records whether a group has remote voters, whose wall clocks must then be sampled.
+    pub(super) fn refresh_voters(&mut self, group: GroupId) {
+        self.nodes.record_voters(&self.replicas.voters(group).unwrap_or_default());
+    }
+
+    /// Marks a replica of `group` as present in the data directory but not yet openable. Until it
+    /// is opened, no leader may create a replacement: without the log, the new replica would not
+    /// know the old one's promises.
+    pub fn withhold(&mut self, group: GroupId) {
+        self.replicas.withhold(group);
+    }
+
+    /// Returns the withheld groups.
+    pub fn withheld(&self) -> impl Iterator<Item = GroupId> + '_ {
+        self.replicas.withheld()
+    }
+
+    /// Removes a replica that the driver knows has left its group. Emits [`Effect::Removed`].
+    pub fn remove(&mut self, group: GroupId, member: Member) {
+        self.with_group(group, |group, _| {
+            if group.member() == member {
+                group.raft().leave();
+            }
+        });
+    }
+
+    /// Drops a removed replica, whose id is `tombstone`. Call it only once the tombstone is durable
+    /// and the replica's files are deleted; otherwise a restart could mistake them for a later
+    /// replica's.
+    pub fn close(&mut self, group: GroupId, tombstone: ReplicaId) {
+        self.with_group(group, Group::abandon);
+        self.replicas.remove(group, tombstone, &mut self.failure_detector);
+        self.queues.leader_changes.push(group);
+    }
+
+    /// Handles a message for a replica that does not exist locally: creates the replica, unless it
+    /// has a tombstone.
+    pub(super) fn on_unknown_replica(&mut self, group: GroupId, member: Member) {
+        let me = self.nodes.me();
+        let is_local = member.node == me.id
+            && (member.incarnation == me.incarnation || injected(InjectedBug::WrongMemberVotes));
+        if is_local && self.replicas.begin_create(group, member.replica) {
+            self.effects.push(Effect::Create { group, member });
+        }
+    }
+
+    /// Starts a membership change or leadership transfer. The result arrives as
+    /// [`Effect::Changed`].
+    pub fn change(&mut self, group: GroupId, caller: Caller, kind: ChangeKind) {
+        if let ChangeKind::Add(node, incarnation) = kind
+            && let Err(failure) = self.versions().check_join(group, node, incarnation)
+        {
+            return self.effects.push(Effect::Changed { caller, result: Err(failure) });
+        }
+        if self.with_group(group, |group, node| group.begin_change(caller, kind, node)).is_none() {
+            let result = Err(ChangeFailure::NotLeader(None));
+            self.effects.push(Effect::Changed { caller, result });
+        }
+    }
+
+    /// Throttles writes to migrating slots of a locally led group for one second, because they are
+    /// outpacing the copy.
+    pub fn slow(&mut self, group: GroupId, slots: SlotSet) {
+        if let Some(group) = self.replicas.get_mut(group) {
+            group.slow(slots, self.now);
+        }
+    }
+
+    /// Proposes a consistency check for the next group in round-robin order, if one is due.
+    pub(super) fn check_consistency(&mut self) {
+        let interval = self.config.check_interval;
+        if let Some(group) = self.consistency_checks.poll(self.now, interval, &self.replicas) {
+            self.with_group(group, Group::propose_check);
+        }
+    }
+}
+
+// Completions of effects.
+impl Core {
+    /// Reports that a log batch is durable.
+    pub fn persisted(&mut self, group: GroupId, receipt: Receipt) {
+        let has_news =
+            self.with_group_clean(group, |group, node| group.persisted(node.now, receipt));
+        if has_news == Some(true) {
+            self.replicas.mark_dirty(group);
+        }
+    }
+
+    /// Reports a log failure to every replica before the process exits.
+    pub fn persist_failed(&mut self) {
+        self.replicas.persist_failed(self.now);
+    }
+
+    /// Reports that the apply stage has applied all entries up to `applied`.
+    pub fn applied(
+        &mut self,
+        group: GroupId,
+        applied: LogId,
+        log_time: LogTime,
+        next_due: Option<LogTime>,
+        outcomes: Vec<Outcome>,
+    ) {
+        self.complete_wakeups(group, &outcomes);
+        let goes_on = self.with_group_clean(group, |group, node| {
+            let needs_timer_reset = group.applied(node.now, applied, log_time, next_due);
+            group.outcomes(outcomes, log_time, node) || needs_timer_reset
+        });
+        match goes_on {
+            Some(true) => self.replicas.mark_dirty(group),
+            // The common case: the group needs no flush.
+            Some(false) => self.replicas.update_pending_writes(group),
+            None => {}
+        }
+    }
+
+    /// Completes an [`Effect::Rehearse`].
+    pub fn rehearsed(&mut self, group: GroupId, rehearsal: Speculation) {
+        self.rehearsed_with_trace(group, rehearsal, ScriptTrace::default());
+    }
+
+    /// Completes an [`Effect::Rehearse`]. If the batch takes effect, `trace` is emitted as
+    /// [`Effect::Traced`].
+    pub fn rehearsed_with_trace(
+        &mut self,
+        group: GroupId,
+        rehearsal: Speculation,
+        trace: ScriptTrace,
+    ) {
+        self.with_group(group, |group, node| group.rehearsed(rehearsal, trace, node));
+    }
+
+    /// Releases the messages of the [script entries that took
+    /// effect](kontiki_kv::Machine::effective_scripts). Call it before [`Core::applied`] reports
+    /// these entries.
+    pub fn scripts_took_effect(&mut self, group: GroupId, entries: &[Index]) {
+        self.with_group_clean(group, |group, node| group.scripts_took_effect(entries, node));
+    }
+
+    /// Reports that the state engine is durable up to `applied`.
+    pub fn engine_persisted(&mut self, group: GroupId, applied: LogId) {
+        self.with_group(group, |group, _| group.engine_persisted(applied));
+    }
+
+    /// Completes an [`Effect::ReadEntries`] with the entries starting at `from`, or with none if
+    /// they cannot be read.
+    pub fn entries_read(
+        &mut self,
+        group: GroupId,
+        to: Member,
+        from: Index,
+        entries: Entries<Bytes>,
+    ) {
+        self.with_group(group, |group, node| {
+            group.raft().entries_read(node.now, to, from, entries)
+        });
+    }
+
+    /// Completes an [`Effect::BuildSnapshot`]. `built` is `None` if no snapshot was built.
+    pub fn snapshot_built(&mut self, group: GroupId, built: Option<SnapshotMeta>) {
+        self.with_group(group, |group, node| group.raft().snapshot_built(node.now, built));
+    }
+
+    /// Completes an [`Effect::ReadChunk`].
+    pub fn chunk_read(
+        &mut self,
+        group: GroupId,
+        to: Member,
+        meta: &SnapshotMeta,
+        offset: u64,
+        data: Vec<u8>,
+    ) {
+        self.with_group(group, |group, node| {
+            group.raft().chunk_read(node.now, to, meta, offset, data);
+        });
+    }
+
+    /// Completes an [`Effect::WriteChunk`]. `end` is the end offset of the staged bytes.
+    pub fn chunk_written(&mut self, group: GroupId, meta: &SnapshotMeta, end: u64) {
+        self.with_group(group, |group, node| group.raft().chunk_written(node.now, meta, end));
+    }
+
+    /// Completes an [`Effect::InstallSnapshot`]. `state` is the log time and earliest expiry of the
+    /// durably installed snapshot, or `None` if the installation failed.
+    pub fn snapshot_installed(
+        &mut self,
+        group: GroupId,
+        meta: &SnapshotMeta,
+        state: Option<(LogTime, Option<LogTime>)>,
+    ) {
+        self.effects.push(Effect::Skipped);
+        self.with_group(group, |group, node| {
+            group.raft().snapshot_installed(node.now, meta, state.is_some());
+            if let Some((log_time, next_due)) = state {
+                group.installed(node.now, meta.id, log_time, next_due);
+            }
+        });
+    }
+
+    /// Reports the local result of a consistency check.
+    pub fn checked(&mut self, group: GroupId, checked: Checked) {
+        self.with_group(group, |group, _| group.checked(checked));
+    }
+}
+
+// Status.
+impl Core {
+    /// Returns the status of every local replica.
+    pub fn statuses(&self) -> Vec<GroupStatus> {
+        self.replicas.values().map(|group| group.status(self.now)).collect()
+    }
+
+    /// Returns the Raft core of a local replica, for inspection.
+    pub fn replica(&self, group: GroupId) -> Option<&Raft<Bytes>> {
+        self.replicas.get(group).map(Group::consensus)
+    }
+
+    /// Returns the number of local callers' writes that are not yet applied, over all groups.
+    pub fn pending_writes(&self) -> usize {
+        self.replicas.pending_writes()
+    }
+
+    /// Returns the number of quiescent groups on this node.
+    pub fn resting(&self) -> usize {
+        self.failure_detector.resting()
+    }
+
+    /// Returns a group's leader, as known to the local replica.
+    pub fn leader(&self, group: GroupId) -> Option<Member> {
+        self.replicas.get(group)?.leader()
+    }
+
+    /// Returns the local estimate of a group's log time, or zero for an unknown group.
+    pub fn log_time(&self, group: GroupId) -> LogTime {
+        self.replicas.get(group).map_or(LogTime(0), |group| group.log_time(self.now))
+    }
+
+    /// Returns the timestamp that this node would assign to an entry now if it led the group, or
+    /// zero for an unknown group. Unlike [`Core::log_time`], it includes time that passed while all
+    /// nodes were down.
+    pub fn stamp(&mut self, group: GroupId) -> LogTime {
+        let Some(found) = self.replicas.get_mut(group) else { return LogTime(0) };
+        found.stamp(self.now, self.wall, self.nodes.id(), self.nodes.clocks())
+    }
+}

@@ -1,0 +1,139 @@
+//! Limits on memory, disk space and background I/O that span a node's groups.
+
+use bytes::Bytes;
+use kontiki_kv::Limit;
+use kontiki_raft::StorageSpace;
+use kontiki_types::GroupId;
+
+use super::Core;
+use crate::cluster::disk_space;
+use crate::effect::Effect;
+use crate::peer::{GroupUsage, LimitSetting};
+
+// Memory.
+impl Core {
+    /// Sets the limit from this node's configuration. It applies until an operator changes it on
+    /// any node.
+    pub fn begin_with_limit(&mut self, limit: Limit) {
+        self.adopt_limit(LimitSetting { version: 0, limit });
+    }
+
+    /// Changes the limit for the whole cluster.
+    pub fn set_limit(&mut self, limit: Limit) {
+        let version = self.maxmemory.setting().version + 1;
+        self.adopt_limit(LimitSetting { version, limit });
+        self.broadcast_gossip();
+    }
+
+    /// Adopts a limit if it is newer than the current one.
+    pub(super) fn adopt_limit(&mut self, setting: LimitSetting) {
+        if self.maxmemory.adopt(setting) {
+            self.effects.push(Effect::Limit(setting.limit));
+        }
+    }
+
+    /// Records the size of a group's keys, as of the entries that were reported as applied.
+    pub fn sized(&mut self, group: GroupId, size: u64) {
+        self.maxmemory.record_size(group, size, &self.replicas);
+    }
+
+    /// Records that a group alone exceeds the limit by `excess` bytes. Enough for a store of one
+    /// group; with several, use [`Core::sized`].
+    pub fn exceeds(&mut self, group: GroupId, excess: u64) {
+        let size = if excess == 0 {
+            0
+        } else {
+            self.maxmemory.setting().limit.bytes.saturating_add(excess)
+        };
+        self.sized(group, size);
+    }
+
+    /// Completes an [`Effect::ChooseVictims`] with the keys to evict and their versions.
+    pub fn victims(&mut self, group: GroupId, victims: Vec<(Bytes, u64)>) {
+        let has_victims = !victims.is_empty();
+        let quota = self.with_group(group, |group, node| group.victims(victims, node)).flatten();
+        if let Some(quota) = quota {
+            self.maxmemory.record_victims(group, quota, has_victims);
+        }
+    }
+
+    /// Records the usage that a peer has reported for the groups it leads.
+    pub(super) fn receive_usage(&mut self, groups: Vec<GroupUsage>) {
+        for usage in groups {
+            if !self.replicas.leads(usage.group) {
+                self.maxmemory.record_usage(usage);
+            }
+        }
+    }
+
+    /// Evicts, or marks the store as full, if sizes have changed since the last call.
+    pub(super) fn enforce_limit(&mut self) {
+        let Some(evaluation) = self.maxmemory.evaluate(&self.replicas) else { return };
+        for (group, quota) in evaluation.quotas {
+            self.with_group_clean(group, |group, node| group.evict_to(quota, node));
+        }
+        self.effects.extend(evaluation.is_full.map(Effect::Full));
+        self.maxmemory.send_usage(&evaluation.urgent, &self.nodes, &mut self.frames);
+    }
+
+    pub(super) fn gossip_usage(&mut self) {
+        let configuration = self.gossip.configuration();
+        self.maxmemory.gossip_usage(configuration, &self.replicas, &self.nodes, &mut self.frames);
+    }
+}
+
+// Disk.
+impl Core {
+    /// Reports whether the local disk is (nearly) full. `true` means [`StorageSpace::Reserved`].
+    pub fn set_storage_full(&mut self, full: bool) {
+        self.set_storage_space(if full { StorageSpace::Reserved } else { StorageSpace::Enough });
+    }
+
+    /// Reports the local disk's free space, which determines the writes that are admitted.
+    pub fn set_storage_space(&mut self, space: StorageSpace) {
+        if self.gossip.set_local_space(space) {
+            self.refresh_space();
+            self.broadcast_gossip();
+        }
+    }
+
+    /// Recomputes the usable space of every local replica from its voters' disks.
+    pub(super) fn refresh_space(&mut self) {
+        for group in self.replicas.ids() {
+            self.refresh_space_of(group);
+        }
+    }
+
+    pub(super) fn refresh_space_of(&mut self, group: GroupId) {
+        let Some(group) = self.replicas.get_mut(group) else { return };
+        let space = disk_space::usable(&group.place().nodes, &self.nodes, &self.gossip, self.now);
+        group.raft().set_storage_space(space);
+    }
+
+    /// Truncates the logs as far as possible, and returns the groups whose state engine should be
+    /// persisted, which allows further truncation and shortens replay after a restart. Call it
+    /// about once a second.
+    ///
+    /// One group may use the whole log budget until other groups need their share. The groups with
+    /// the most unpersisted log are chosen first, and only as many as necessary, so that each flush
+    /// is large.
+    pub fn outgrown(&mut self) -> Vec<GroupId> {
+        self.replicas.truncate_logs(self.config.log_keep_bytes);
+        self.replicas.choose_to_persist(self.config.log_keep_bytes, self.now)
+    }
+
+    /// Asks all nodes to pause background work briefly, because slots led here are about to be
+    /// frozen.
+    pub fn hush(&mut self) {
+        self.pause_local_io();
+        for peer in self.nodes.peer_ids() {
+            self.frames.to(peer).hush();
+        }
+    }
+
+    pub(super) fn pause_local_io(&mut self) {
+        // Consistency checks read a lot, so postpone them too.
+        self.consistency_checks.postpone(self.now + self.config.check_interval);
+        self.effects.push(Effect::Hush);
+    }
+}

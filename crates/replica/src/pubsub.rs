@@ -1,0 +1,191 @@
+//! Cross-node pub/sub and keyspace notifications.
+//!
+//! # Pub/sub
+//! Delivery is at most once, and in order per sending node.
+//!
+//! A node assigns per-peer sequence numbers to its messages, and includes the current count in its
+//! gossip. A receiver that detects a gap disconnects its subscribers, which is how a Redis client
+//! learns of possible loss.
+//!
+//! Sequence numbers start over after a restart. The sender then reports the final count of its
+//! previous boot, if known. A receiver that got all those messages has no gap.
+//!
+//! # Keyspace notifications
+//! `notify-keyspace-events` is cluster-wide: it is gossiped, and the last writer wins. A node
+//! notifies its own clients when it applies an entry, so a leader change neither loses nor
+//! duplicates notifications. Nodes without a replica of the group receive them from the leader as
+//! pub/sub messages.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kontiki_kv::EventFlags;
+use kontiki_session::subscriptions::Message;
+use kontiki_types::{Instant, NodeId};
+
+use crate::peer::{BootId, EventSetting, Frames};
+
+/// Maximum bytes buffered for a peer whose first gossip has not arrived. On overflow the peer will
+/// detect a gap.
+const BACKLOG_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum age of that buffer: many gossip intervals.
+const BACKLOG_AGE_MAX: Duration = Duration::from_secs(5);
+
+/// Pub/sub state shared with the peers.
+#[derive(Debug)]
+pub(crate) struct PubSub {
+    /// This node's boot id.
+    boot_id: BootId,
+    channels: BTreeMap<NodeId, PeerChannel>,
+    /// The `notify-keyspace-events` setting. Last writer wins.
+    events: EventSetting,
+}
+
+#[derive(Debug, Default)]
+struct PeerChannel {
+    /// Number of messages addressed to the peer so far.
+    sent: u64,
+    /// Whether the peer's release is known to support pub/sub.
+    is_open: bool,
+    /// The peer's boot id, and the last sequence number of that boot that was received or found to
+    /// be lost.
+    boot_id: Option<BootId>,
+    received: u64,
+    /// The final value of `sent` in this node's previous boot, if known.
+    sent_before_restart: Option<u64>,
+    /// The latest messages counted in `sent`, buffered until `is_open`.
+    backlog: Backlog,
+}
+
+#[derive(Debug, Default)]
+struct Backlog {
+    messages: Vec<Message>,
+    bytes: usize,
+    since: Instant,
+}
+
+impl Backlog {
+    fn push(&mut self, message: &Message, now: Instant) {
+        if self.messages.is_empty() {
+            self.since = now;
+        }
+        self.bytes += size_of::<Message>() + message.channel.len() + message.payload.len();
+        // Copied, since a slice would keep the publisher's whole input buffer alive.
+        let (channel, payload) = (message.channel.to_vec().into(), message.payload.to_vec().into());
+        self.messages.push(Message { topic: message.topic, channel, payload });
+        if self.bytes > BACKLOG_BYTES_MAX {
+            *self = Self::default();
+        }
+    }
+}
+
+impl PubSub {
+    pub(crate) fn new(boot_id: BootId) -> Self {
+        Self { boot_id, channels: BTreeMap::new(), events: EventSetting::default() }
+    }
+
+    /// Sends a message to a peer, or buffers it until the channel is open.
+    pub(crate) fn send(
+        &mut self,
+        to: NodeId,
+        message: &Message,
+        now: Instant,
+        frames: &mut Frames,
+    ) {
+        let channel = self.channels.entry(to).or_default();
+        channel.sent += 1;
+        if channel.is_open {
+            frames.to(to).published(self.boot_id, channel.sent, message);
+        } else {
+            channel.backlog.push(message, now);
+        }
+    }
+
+    /// Opens the channel to a peer that has shown support for pub/sub. Returns `false` if it was
+    /// open already.
+    pub(crate) fn open(&mut self, peer: NodeId) -> bool {
+        !std::mem::replace(&mut self.channels.entry(peer).or_default().is_open, true)
+    }
+
+    /// Sends the messages that were buffered before the channel was opened.
+    pub(crate) fn send_backlog(&mut self, to: NodeId, now: Instant, frames: &mut Frames) {
+        let channel = self.channels.entry(to).or_default();
+        let Backlog { messages, since, .. } = std::mem::take(&mut channel.backlog);
+        if now.since(since) <= BACKLOG_AGE_MAX {
+            let first = channel.sent - messages.len() as u64 + 1;
+            for (number, message) in (first..).zip(&messages) {
+                frames.to(to).published(self.boot_id, number, message);
+            }
+        }
+    }
+
+    /// Returns the number of messages addressed to a peer, including the backlog.
+    pub(crate) fn addressed_count(&self, to: NodeId) -> u64 {
+        self.channels.get(&to).map_or(0, |channel| channel.sent)
+    }
+
+    /// Returns the number of messages addressed to a peer, excluding the backlog.
+    pub(crate) fn sent_count(&self, to: NodeId) -> u64 {
+        let channel = self.channels.get(&to);
+        channel.map_or(0, |channel| channel.sent - channel.backlog.messages.len() as u64)
+    }
+
+    pub(crate) fn sent_before_restart(&self, to: NodeId) -> Option<u64> {
+        self.channels.get(&to)?.sent_before_restart
+    }
+
+    pub(crate) fn set_sent_before_restart(&mut self, to: NodeId, sent: u64) {
+        self.channels.entry(to).or_default().sent_before_restart = Some(sent);
+    }
+
+    /// Records how many messages a peer has sent to this node in its current boot and in the one
+    /// before. Returns whether any of them were lost.
+    pub(crate) fn detect_gap(
+        &mut self,
+        from: NodeId,
+        boot_id: BootId,
+        sent: u64,
+        sent_before_restart: Option<u64>,
+    ) -> bool {
+        let channel = self.channels.entry(from).or_default();
+        let mut has_gap = false;
+        if let Some(known) = channel.boot_id.replace(boot_id).filter(|known| *known != boot_id) {
+            let is_next_boot = boot_id == BootId { boot: known.boot.wrapping_add(1), ..known };
+            has_gap =
+                !is_next_boot || sent_before_restart.is_none_or(|sent| channel.received < sent);
+            channel.received = 0;
+        }
+        has_gap |= channel.received < sent;
+        if has_gap {
+            channel.received = sent;
+        }
+        has_gap
+    }
+
+    /// Records a message's sequence number. Returns `false` if the message is a duplicate or late.
+    pub(crate) fn accept(&mut self, from: NodeId, number: u64) -> bool {
+        let channel = self.channels.entry(from).or_default();
+        let is_new = channel.received < number;
+        channel.received = channel.received.max(number);
+        is_new
+    }
+
+    pub(crate) fn events(&self) -> EventSetting {
+        self.events
+    }
+
+    /// Changes `notify-keyspace-events`, under a new version.
+    pub(crate) fn set_events(&mut self, flags: EventFlags) {
+        self.events = EventSetting { version: self.events.version + 1, flags };
+    }
+
+    /// Adopts a `notify-keyspace-events` setting if it is newer. Returns whether it was.
+    pub(crate) fn adopt_events(&mut self, setting: EventSetting) -> bool {
+        let is_newer = self.events < setting;
+        if is_newer {
+            self.events = setting;
+        }
+        is_newer
+    }
+}

@@ -1,0 +1,43 @@
+//! Node-wide limit on retained log.
+
+use kontiki_types::{GroupId, Instant};
+
+use super::{Replicas, insert_sorted};
+use crate::group::LOG_PARTS;
+
+impl Replicas {
+    /// Truncates the logs to fit into `budget` bytes. Each group may use the whole budget while the
+    /// total fits, and an equal share otherwise.
+    pub(crate) fn truncate_logs(&mut self, budget: u64) {
+        let sizes = self.groups.values().map(|group| group.consensus().log_bytes());
+        let fits = sizes.fold(0, u64::saturating_add) <= budget;
+        let share = if fits { budget } else { budget / self.groups.len().max(1) as u64 };
+        for (id, group) in self.groups.iter_mut() {
+            group.keep_log(share);
+            if group.cut_log() {
+                insert_sorted(&mut self.dirty, id);
+            }
+        }
+    }
+
+    /// Chooses the groups whose state engine must be persisted, largest backlog first, to keep the
+    /// unpersisted log within its part of `budget`.
+    pub(crate) fn choose_to_persist(&mut self, budget: u64, now: Instant) -> Vec<GroupId> {
+        let mut backlogs: Vec<(u64, GroupId)> =
+            self.iter().map(|(id, group)| (group.unpersisted_bytes(now), id)).collect();
+        let mut total = backlogs.iter().map(|(bytes, _)| *bytes).fold(0, u64::saturating_add);
+        backlogs.sort_unstable_by(|a, b| b.cmp(a));
+        let mut chosen = Vec::new();
+        for (bytes, id) in backlogs {
+            if total <= budget / LOG_PARTS {
+                break;
+            }
+            total = total.saturating_sub(bytes);
+            if let Some(group) = self.groups.get_mut(id) {
+                group.ask_to_persist(now);
+            }
+            chosen.push(id);
+        }
+        chosen
+    }
+}

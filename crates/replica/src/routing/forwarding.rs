@@ -1,0 +1,261 @@
+//! Requests forwarded to other nodes.
+//!
+//! A request is forwarded, with its request id, to the group's leader if known, or else to each of
+//! the group's nodes in turn. It is resent if no answer arrives in time. The receiver serves it
+//! like a local request, except that it returns a request that had no effect, so only the gateway
+//! makes routing decisions. Each forwarded request has a number that is scoped to the gateway's
+//! boot, so late answers from before a restart are ignored.
+//!
+//! # Disk-bound reads
+//! Any replica can serve a read, but then all nodes cache the same rows. When the data far exceeds
+//! the caches, nodes that lead groups instead forward each read to the group's leader, which
+//! multiplies the effective cache size. (With three nodes, 64 clients and page caches that hold
+//! about a third of the rows, this gave 30% more reads per second.) A node that leads nothing reads
+//! locally, or the leaders of a few groups would bear the whole load. Any node also reads locally
+//! for a while after a large reply, which costs more to transfer than it saves.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use kontiki_kv::command::Read;
+use kontiki_session::types::{Ask, Target};
+use kontiki_shard::Configuration;
+use kontiki_types::{ClientId, GroupId, Instant, NodeId, Seq};
+
+use crate::cluster::{GossipState, Nodes};
+use crate::group::{GroupConfig, SLOW_BYTES};
+use crate::peer::{Asker, Forwarded, ForwardedRequest, Frames};
+use crate::routed_request::{ReturnReason, Returned, Routed, take_out};
+
+/// How long a node serves reads locally after a large reply.
+const LOCAL_READS_DURATION: Duration = Duration::from_secs(1);
+
+/// A request that was forwarded to another node.
+#[derive(Debug)]
+pub(crate) struct InFlight {
+    routed: Routed,
+    group: GroupId,
+    /// The node that it was last sent to.
+    sent_to: Option<NodeId>,
+    /// Number of nodes tried.
+    tries: usize,
+    retry_at: Instant,
+}
+
+impl InFlight {
+    pub(crate) fn group(&self) -> GroupId {
+        self.group
+    }
+
+    pub(crate) fn tries(&self) -> usize {
+        self.tries
+    }
+
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(self.routed.ask, Ask::Read(_))
+    }
+
+    /// Returns whether no node other than `node` can have put the request into a log.
+    pub(crate) fn was_sent_only_to(&self, node: NodeId) -> bool {
+        self.routed.attempts <= 1 && self.sent_to == Some(node)
+    }
+
+    pub(crate) fn into_routed(self) -> Routed {
+        self.routed
+    }
+
+    pub(crate) fn into_returned(self, reason: ReturnReason) -> Returned {
+        Returned { group: self.group, routed: self.routed, why: reason }
+    }
+}
+
+/// The forwarded requests, by request number, and the policy for disk-bound reads.
+#[derive(Debug, Default)]
+pub(crate) struct Forwarder {
+    requests: BTreeMap<u64, InFlight>,
+    /// Whether reads are disk-bound.
+    reads_are_slow: bool,
+    /// End of the period in which reads are not forwarded to leaders for cache locality.
+    local_reads_until: Instant,
+}
+
+impl Forwarder {
+    pub(crate) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(crate) fn get(&self, number: u64) -> Option<&InFlight> {
+        self.requests.get(&number)
+    }
+
+    /// Adds a request that has not been sent yet.
+    pub(crate) fn insert(&mut self, number: u64, group: GroupId, routed: Routed, now: Instant) {
+        let request = InFlight { routed, group, sent_to: None, tries: 0, retry_at: now };
+        self.requests.insert(number, request);
+    }
+
+    pub(crate) fn remove(&mut self, number: u64) -> Option<InFlight> {
+        self.requests.remove(&number)
+    }
+
+    /// Sends the request with this `id` to a node. Without a node, only schedules another try.
+    pub(crate) fn send(
+        &mut self,
+        id: Asker,
+        to: Option<NodeId>,
+        now: Instant,
+        config: &GroupConfig,
+        frames: &mut Frames,
+    ) {
+        let Some(request) = self.requests.get_mut(&id.number) else { return };
+        request.tries += 1;
+        request.sent_to = to;
+        let Some(to) = to else {
+            request.retry_at = now + config.retry_interval;
+            return;
+        };
+        request.retry_at = now + config.retry_after;
+        let body = match &request.routed.ask {
+            Ask::Read(read) => encode_read(read),
+            Ask::Write(write) => {
+                request.routed.attempts += 1;
+                ForwardedRequest::Write(write.proposal.clone())
+            }
+        };
+        let wait_ms = request.routed.give_up.since(now).as_millis();
+        let wait_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX);
+        frames.to(to).ask(&Forwarded { asker: id, group: request.group, wait_ms, what: body });
+    }
+
+    /// Moves a request of which no node holds a copy to a new number, so that late answers to its
+    /// earlier attempts are ignored.
+    pub(crate) fn renumber(&mut self, old: u64, new: u64) {
+        if let Some(mut request) = self.requests.remove(&old) {
+            request.routed.attempts = 0;
+            self.requests.insert(new, request);
+        }
+    }
+
+    /// Records a rejection. Returns whether to try the next node immediately: after each full round
+    /// of the peers, the request backs off until `retry_at`.
+    pub(crate) fn on_rejected(
+        &mut self,
+        number: u64,
+        peer_count: usize,
+        retry_at: Instant,
+    ) -> bool {
+        let Some(request) = self.requests.get_mut(&number) else { return false };
+        request.retry_at = retry_at;
+        !request.tries.is_multiple_of(peer_count.max(1)) && request.sent_to.is_some()
+    }
+
+    /// Returns the requests that have gone unanswered for too long.
+    pub(crate) fn overdue(&self, now: Instant, retry_after: Duration) -> Vec<u64> {
+        let size = |request: &InFlight| match &request.routed.ask {
+            Ask::Write(write) => write.proposal.len(),
+            Ask::Read(_) => 0,
+        };
+        // Large writes take longer, and resending them would only add to the load.
+        let bytes: usize = self.requests.values().map(size).sum();
+        let factor = u32::try_from(bytes / SLOW_BYTES).unwrap_or(u32::MAX);
+        let grace = retry_after.saturating_mul(factor);
+        self.select(|request| request.retry_at + grace <= now)
+    }
+
+    /// Returns the writes of the same client that precede `seq`.
+    pub(crate) fn predecessors(&self, client: ClientId, seq: Seq) -> Vec<u64> {
+        self.select(|request| match &request.routed.ask {
+            Ask::Write(write) => write.client == client && write.seq < seq,
+            Ask::Read(_) => false,
+        })
+    }
+
+    /// Removes the reads for `groups`.
+    pub(crate) fn take_reads(&mut self, groups: &BTreeSet<GroupId>) -> Vec<InFlight> {
+        self.take(|request| request.is_read() && groups.contains(&request.group))
+    }
+
+    /// Removes the requests whose slot has another owner in `configuration`.
+    pub(crate) fn take_moved(&mut self, configuration: &Configuration) -> Vec<InFlight> {
+        self.take(|request| match request.routed.to {
+            Target::Slot(slot) => configuration.owner(slot) != Some(request.group),
+            Target::Group(_) | Target::Replica(_) => false,
+        })
+    }
+
+    /// Removes the requests that have timed out.
+    pub(crate) fn take_expired(&mut self, now: Instant) -> Vec<InFlight> {
+        self.take(|request| request.routed.give_up <= now)
+    }
+
+    pub(crate) fn reads_are_slow(&self) -> bool {
+        self.reads_are_slow
+    }
+
+    pub(crate) fn set_reads_slow(&mut self, slow: bool) {
+        self.reads_are_slow = slow;
+    }
+
+    /// Returns whether reads should go to leaders for cache locality.
+    pub(crate) fn prefers_leader_cache(&self, now: Instant) -> bool {
+        self.reads_are_slow && now >= self.local_reads_until
+    }
+
+    /// Keeps reads local for a while after a large reply.
+    pub(crate) fn on_large_reply(&mut self, now: Instant) {
+        self.local_reads_until = now + LOCAL_READS_DURATION;
+    }
+
+    fn select(&self, predicate: impl Fn(&InFlight) -> bool) -> Vec<u64> {
+        let selected = self.requests.iter().filter(|(_, request)| predicate(request));
+        selected.map(|(&number, _)| number).collect()
+    }
+
+    fn take(&mut self, predicate: impl FnMut(&InFlight) -> bool) -> Vec<InFlight> {
+        take_out(&mut self.requests, predicate).into_iter().map(|(_, request)| request).collect()
+    }
+}
+
+pub(crate) fn encode_read(read: &Read) -> ForwardedRequest {
+    let mut bytes = Vec::with_capacity(64);
+    read.encode(&mut bytes);
+    ForwardedRequest::Read(bytes.into())
+}
+
+/// Returns the node to try for a group after `tries` attempts: first its leader, then the other
+/// nodes that may have a replica. Live nodes are preferred.
+pub(crate) fn next_node(
+    group: GroupId,
+    tries: usize,
+    nodes: &Nodes,
+    gossip: &GossipState,
+    now: Instant,
+) -> Option<NodeId> {
+    let gossiped = gossip.remote_leader(group);
+    let is_alive = |node: &NodeId| nodes.is_alive(*node, now);
+    if let Some((leader, _)) = gossiped
+        && tries == 0
+        && leader != nodes.id()
+        && is_alive(&leader)
+    {
+        return Some(leader);
+    }
+    let voters = gossiped
+        .into_iter()
+        .flat_map(|(leader, voters)| std::iter::once(leader).chain(voters.iter().copied()));
+    let placement = gossip.configuration().and_then(|known| known.group(group));
+    let placed = placement.into_iter().flat_map(|group| group.nodes.iter().copied());
+    let mut candidates: Vec<NodeId> = Vec::new();
+    for node in voters.chain(placed) {
+        if node != nodes.id() && !candidates.contains(&node) {
+            candidates.push(node);
+        }
+    }
+    if candidates.is_empty() {
+        candidates.extend(nodes.peer_ids());
+    }
+    if candidates.iter().any(is_alive) {
+        candidates.retain(is_alive);
+    }
+    candidates.get(tries % candidates.len().max(1)).copied()
+}
