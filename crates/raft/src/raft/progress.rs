@@ -8,12 +8,11 @@
 //! ```
 
 use alloc::collections::VecDeque;
+use alloc::sync::Arc;
 
 use kontiki_types::{Index, Instant, Member};
 
-use crate::{Config, PeerState, PeerStatus, Session};
-
-use super::snapshot::Transfer;
+use crate::{Config, PeerState, PeerStatus, Session, SnapshotMeta};
 
 pub(crate) struct Progress {
     pub(crate) member: Member,
@@ -65,6 +64,33 @@ pub(crate) enum ProgressState {
     Replicate,
     /// Sending a snapshot. `None` until one is available.
     Snapshot(Option<Transfer>),
+}
+
+/// An outgoing snapshot transfer.
+pub(crate) struct Transfer {
+    pub(crate) meta: Arc<SnapshotMeta>,
+    /// The number of bytes acknowledged.
+    pub(crate) offset: u64,
+    pub(super) phase: Phase,
+    pub(super) since: Instant,
+    /// The time at which `offset` last changed.
+    pub(super) moved_at: Instant,
+}
+
+impl Transfer {
+    /// Returns whether the transfer is incomplete and has made no progress for `timeout`. The
+    /// installation is exempt, since it may take longer.
+    pub(super) fn is_stalled(&self, now: Instant, timeout: core::time::Duration) -> bool {
+        self.offset < self.meta.bytes && now.since(self.moved_at) > timeout
+    }
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The driver is reading the next chunk.
+    Reading,
+    /// A chunk that ends at this offset is in flight.
+    Sent(u64),
 }
 
 /// The number of consecutive rejections that indicate lost storage. Fewer could be delayed replies

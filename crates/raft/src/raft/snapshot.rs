@@ -14,7 +14,7 @@ use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{Index, Instant, LogId, Member};
 
 use super::Raft;
-use super::progress::{Progress, ProgressState};
+use super::progress::{Phase, Progress, ProgressState, Transfer};
 use crate::{Base, Body, Output, Payload, Session, SnapshotMeta};
 
 /// The chunk retransmission timeout, in election timeouts. Long enough for a slow disk at the
@@ -38,33 +38,6 @@ pub(crate) struct SnapshotSource {
     retry_at: Instant,
     /// The highest index that could not be read from stable storage.
     unreadable: Index,
-}
-
-/// An outgoing snapshot transfer.
-pub(crate) struct Transfer {
-    pub(crate) meta: Arc<SnapshotMeta>,
-    /// The number of bytes acknowledged.
-    pub(crate) offset: u64,
-    phase: Phase,
-    since: Instant,
-    /// The time at which `offset` last changed.
-    moved_at: Instant,
-}
-
-impl Transfer {
-    /// Returns whether the transfer is incomplete and has made no progress for `timeout`. The
-    /// installation is exempt, since it may take longer.
-    fn is_stalled(&self, now: Instant, timeout: core::time::Duration) -> bool {
-        self.offset < self.meta.bytes && now.since(self.moved_at) > timeout
-    }
-}
-
-#[derive(PartialEq, Eq)]
-enum Phase {
-    /// The driver is reading the next chunk.
-    Reading,
-    /// A chunk that ends at this offset is in flight.
-    Sent(u64),
 }
 
 /// An incoming snapshot transfer.
