@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::redis::{Frame, Protocol, Server};
+use crate::redis::{Protocol, Server, to_frame};
 use crate::state::run;
 
 #[test]
@@ -17,7 +17,7 @@ fn replies_match_golden_files() {
             lines.iter().map(|line| line.rsplit_once(" => ").expect(line)).unzip();
         let replies = run(texts.iter().map(|text| script(text)).collect());
         for ((text, expected), reply) in texts.iter().zip(expected).zip(replies) {
-            let actual = format!("{:?}", Frame::of(&reply, Protocol::Resp2));
+            let actual = format!("{:?}", to_frame(&reply, Protocol::Resp2));
             if actual != expected {
                 mismatches.push(format!(
                     "{}: {text}\n  ours:  {actual}\n  redis: {expected}",

@@ -1,7 +1,7 @@
 //! Differential fuzzing against `redis-server`: random calls of library functions with arguments of
 //! all types.
 
-use crate::redis::{Frame, Protocol, Server};
+use crate::redis::{Protocol, Server, to_frame};
 use crate::state::run;
 use kontiki_types::SplitMix64;
 
@@ -231,7 +231,7 @@ fn compare(server: &Server, seed: u64) {
     let mut mismatches = Vec::new();
     for ((script, text), ours) in scripts.iter().zip(&texts).zip(ours) {
         let theirs = redis.call(&[b"EVAL".as_slice(), text, b"0"]);
-        let ours = Frame::of(&ours, Protocol::Resp2);
+        let ours = to_frame(&ours, Protocol::Resp2);
         if ours != theirs {
             mismatches.push(format!("{script}\n  ours:  {ours:?}\n  redis: {theirs:?}"));
         }

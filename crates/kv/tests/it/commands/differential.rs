@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kontiki_kv::table;
 
 use crate::support::pair::{Pair, Request};
-use crate::support::redis::{Frame, Protocol, Server};
+use crate::support::redis::{Frame, Protocol, Server, to_frame};
 use crate::support::requests::{Random, number, text};
 
 #[test]
@@ -327,7 +327,7 @@ fn command_table_matches_redis() {
         let later = ["client|setinfo", "cluster|myshardid"];
         for entry in entries.filter(|entry| !later.contains(&entry.name)) {
             let request = [text("INFO"), text(entry.name)];
-            let ours = Frame::of(&table::command(&request), protocol);
+            let ours = to_frame(&table::command(&request), protocol);
             let theirs = redis.call(&[&[text("COMMAND")], &request[..]].concat());
             assert_eq!(comparable(ours), comparable(theirs), "{}", entry.name);
         }
@@ -362,7 +362,7 @@ fn command_table_matches_redis() {
             "HELP x",
         ] {
             let request: Request = line.split(' ').map(text).collect();
-            let ours = Frame::of(&table::command(&request), protocol);
+            let ours = to_frame(&table::command(&request), protocol);
             let theirs = redis.call(&[&[text("COMMAND")], &request[..]].concat());
             assert_eq!(ours.sorted(), theirs.sorted(), "COMMAND {line}");
         }
@@ -390,18 +390,18 @@ fn walk(mut call: impl FnMut(&[Bytes]) -> Frame, options: &[Bytes]) -> Vec<Frame
 /// Strips the parts of `COMMAND INFO` that are expected to differ: key specifications, and
 /// subcommands, which are compared separately.
 fn comparable(info: Frame) -> Frame {
-    let Frame::Many(kind, mut infos) = info else { return info };
-    if let [Frame::Many(_, fields)] = &mut infos[..] {
+    let Frame::Aggregate(kind, mut infos) = info else { return info };
+    if let [Frame::Aggregate(_, fields)] = &mut infos[..] {
         fields.truncate(9);
         for spec in fields.iter_mut().skip(8) {
-            let Frame::Many(_, specs) = spec else { continue };
+            let Frame::Aggregate(_, specs) = spec else { continue };
             for spec in specs {
-                let Frame::Many(_, fields) = spec else { continue };
+                let Frame::Aggregate(_, fields) = spec else { continue };
                 if fields[0] == Frame::Bulk(b'$', b"notes".to_vec()) {
                     fields.drain(..2);
                 }
             }
         }
     }
-    Frame::Many(kind, infos)
+    Frame::Aggregate(kind, infos)
 }

@@ -139,10 +139,12 @@ fn restores_dumps_of_redis_versions() {
             }
             // Redis did not store a group's entries-read counter before 7.0.
             if name == "stream" {
-                let Frame::Many(_, groups) = pair.ours(&words("XINFO GROUPS copy")) else {
+                let Frame::Aggregate(_, groups) = pair.ours(&words("XINFO GROUPS copy")) else {
                     panic!()
                 };
-                let Some(Frame::Many(_, caught_up)) = groups.first() else { panic!("{groups:?}") };
+                let Some(Frame::Aggregate(_, caught_up)) = groups.first() else {
+                    panic!("{groups:?}")
+                };
                 assert_eq!(caught_up.last(), Some(&Frame::Line(b':', b"0".to_vec())), "{path:?}");
             }
         }

@@ -12,7 +12,7 @@ use kontiki_kv::command::{Parsed, parse};
 use kontiki_types::LogTime;
 
 use crate::support::model::Model;
-use crate::support::redis::{Frame, Protocol, Server};
+use crate::support::redis::{Protocol, Server, to_frame};
 
 #[test]
 fn replies_match_golden_files() {
@@ -60,7 +60,7 @@ fn golden_files_match_redis() {
 }
 
 fn shown(reply: &Reply) -> String {
-    format!("{:?}", Frame::of(reply, Protocol::Resp2))
+    format!("{:?}", to_frame(reply, Protocol::Resp2))
 }
 
 fn scripts() -> Vec<(String, Vec<String>)> {

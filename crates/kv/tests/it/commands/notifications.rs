@@ -121,7 +121,7 @@ impl Pair {
         let end = [text("ECHO"), text("end of events")];
         self.listener.send(&[&end]);
         let mut events = Vec::new();
-        while let Frame::Many(_, parts) = self.listener.receive() {
+        while let Frame::Aggregate(_, parts) = self.listener.receive() {
             let [_, _, Frame::Bulk(_, channel), Frame::Bulk(_, key)] = &parts[..] else {
                 panic!("{parts:?}")
             };

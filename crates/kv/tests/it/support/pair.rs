@@ -10,7 +10,7 @@ use kontiki_kv::{Reply, table};
 use kontiki_types::LogTime;
 
 use crate::support::model::Model;
-use crate::support::redis::{Client, Frame, Protocol, Server};
+use crate::support::redis::{Client, Frame, Protocol, Server, to_frame};
 use crate::support::requests::{FAMILIES, Family, KEYS, text};
 
 /// The allowed clock skew. Our clock is set from Redis just before each command.
@@ -100,7 +100,7 @@ impl Pair {
         };
         let commands = valid.iter().map(queued).collect();
         let ours = self.execute(&Parsed::Write(Write::Exec { watched: Vec::new(), commands }));
-        let ours = Frame::of(&ours, self.protocol);
+        let ours = to_frame(&ours, self.protocol);
         assert_eq!(ours.elements().len(), theirs.elements().len());
         let mut answers = valid.into_iter().zip(ours.elements().iter().zip(theirs.elements()));
         answers.try_for_each(|(request, (ours, theirs))| agree(request, ours, theirs))
@@ -134,7 +134,7 @@ impl Pair {
             },
             (Err(error), _) | (_, Err(error)) => error,
         };
-        Frame::of(&reply, self.protocol)
+        to_frame(&reply, self.protocol)
     }
 
     /// Executes a command, round-tripping both the command and its reply through the codec.
@@ -238,7 +238,7 @@ fn is_alike(request: &[Bytes], ours: &Frame, theirs: &Frame) -> bool {
 /// Compares stream introspection replies, ignoring times and radix tree statistics. A pending
 /// entry's time precedes its delivery count; other times follow their field names.
 fn alike_but_for_times(ours: &Frame, theirs: &Frame) -> bool {
-    let (Frame::Many(own_kind, own), Frame::Many(kind, parts)) = (ours, theirs) else {
+    let (Frame::Aggregate(own_kind, own), Frame::Aggregate(kind, parts)) = (ours, theirs) else {
         return ours == theirs;
     };
     let alike = |index: usize| {

@@ -1,11 +1,8 @@
 //! A harness for differential tests against `redis-server`.
 
-use std::io::{BufRead, BufReader, ErrorKind, Write as _};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-
 use kontiki_kv::{Machine, MemStore, QueryAnswer, Verdict};
+use kontiki_testkit::redis::RedisServer;
+use kontiki_testkit::resp;
 use kontiki_types::{Index, LogId, Term};
 
 use super::*;
@@ -111,75 +108,28 @@ impl Ours {
 }
 
 /// A `redis-server` child process, killed on drop.
-pub(super) struct Server {
-    process: Child,
-    port: u16,
-}
+pub(super) struct Server(RedisServer);
 
 impl Server {
     /// Starts the server. Returns `None` if it is not installed, which is a failure if `CI` is
     /// `true`.
     pub(super) fn start() -> Option<Self> {
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-        let port = port.expect("a free port").port();
-        let process = Command::new("redis-server")
-            .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
-            .args(["--save", "", "--appendonly", "no"])
-            .stdout(Stdio::null())
-            .spawn();
-        match process {
-            Ok(process) => Some(Self { process, port }),
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                assert_ne!(std::env::var("CI").as_deref(), Ok("true"), "install redis-server");
-                // The harness would hide `eprintln!`, since the test passes.
-                let _ = writeln!(std::io::stderr(), "SKIPPED: redis-server is not installed");
-                None
-            }
-            Err(error) => panic!("{error}"),
-        }
+        RedisServer::start(&[]).map(Self)
     }
 
     pub(super) fn connect(&self) -> Redis {
-        let deadline = Instant::now() + Duration::from_secs(10);
-        loop {
-            match TcpStream::connect(("127.0.0.1", self.port)) {
-                Ok(stream) => {
-                    stream.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
-                    return Redis(BufReader::new(stream));
-                }
-                Err(error) => assert!(Instant::now() < deadline, "{error}"),
-            }
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        Redis(resp::Client::connect(self.0.address()).expect("connect to redis-server"))
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-pub(super) struct Redis(BufReader<TcpStream>);
+pub(super) struct Redis(resp::Client);
 
 impl Redis {
     /// Pipelines all sequences, and returns the output of each.
     pub(super) fn answers(&mut self, sequences: &[Vec<&str>]) -> Vec<String> {
         let lines = sequences.iter().flat_map(|sequence| sequence.iter().chain(&END));
         let sent: String = lines.flat_map(|line| [line, "\r\n"]).collect();
-        self.0.get_mut().write_all(sent.as_bytes()).expect("write to redis-server");
-        let answer = |_| {
-            let mut output = String::new();
-            while !output.ends_with(END_REPLY) {
-                assert_ne!(
-                    self.0.read_line(&mut output).expect("an answer"),
-                    0,
-                    "connection closed"
-                );
-            }
-            output
-        };
-        sequences.iter().map(answer).collect()
+        self.0.send_raw(sent.as_bytes()).expect("write to redis-server");
+        sequences.iter().map(|_| self.0.read_through(END_REPLY).expect("a reply")).collect()
     }
 }
