@@ -23,7 +23,7 @@ under none of the licences listed in `xtask/src/dependencies/licence.rs`.
 
 /// Checks all licences and regenerates the page. With `only_check`, reports whether the page is
 /// current instead.
-pub fn run(root: &Path, only_check: bool) -> Result<bool> {
+pub fn run(root: &Path, check_only: bool) -> Result<bool> {
     let packages = read(root)?;
     let mut allowed = true;
     for package in &packages {
@@ -35,11 +35,11 @@ pub fn run(root: &Path, only_check: bool) -> Result<bool> {
     }
     let page = render(&packages);
     let path = root.join(PAGE);
-    let written = std::fs::read_to_string(&path).unwrap_or_default();
-    if written == page {
+    let current = std::fs::read_to_string(&path).unwrap_or_default();
+    if current == page {
         return Ok(allowed);
     }
-    if only_check {
+    if check_only {
         println!("{PAGE} is out of date");
         return Ok(false);
     }
@@ -114,9 +114,10 @@ fn read(root: &Path) -> Result<Vec<Package>> {
     let metadata = Program::new("cargo")
         .args(["metadata", "--format-version", "1", "--locked"])
         .args(["--filter-platform", "x86_64-unknown-linux-gnu"])
-        .in_directory(root)
-        .output_within(Duration::from_secs(300))?;
-    let metadata: Metadata = serde_json::from_str(&metadata).context("what cargo metadata says")?;
+        .current_dir(root)
+        .output_with_timeout(Duration::from_secs(300))?;
+    let metadata: Metadata =
+        serde_json::from_str(&metadata).context("cannot parse the output of cargo metadata")?;
     let own: BTreeSet<&str> = metadata.workspace_members.iter().map(String::as_str).collect();
     let binary = metadata.packages.iter().filter(|package| package.name == crate::rules::BINARY);
     let product = reachable(&metadata.resolve, binary.map(|package| package.id.as_str()));
@@ -139,16 +140,16 @@ fn read(root: &Path) -> Result<Vec<Package>> {
 fn reachable<'a>(resolve: &'a Resolve, from: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
     let nodes: BTreeMap<&str, &Node> =
         resolve.nodes.iter().map(|node| (node.id.as_str(), node)).collect();
-    let mut waiting: Vec<&str> = from.collect();
+    let mut pending: Vec<&str> = from.collect();
     let mut reached = BTreeSet::new();
-    while let Some(id) = waiting.pop() {
+    while let Some(id) = pending.pop() {
         if !reached.insert(id) {
             continue;
         }
         let edges = nodes.get(id).into_iter().flat_map(|node| &node.deps);
-        let built = edges
+        let non_dev = edges
             .filter(|edge| edge.dep_kinds.iter().any(|kind| kind.kind.as_deref() != Some("dev")));
-        waiting.extend(built.map(|edge| edge.pkg.as_str()));
+        pending.extend(non_dev.map(|edge| edge.pkg.as_str()));
     }
     reached
 }

@@ -14,43 +14,47 @@ struct Step {
     name: &'static str,
     run: fn(&Path) -> Result<bool>,
     /// The hint printed on failure.
-    mend: &'static str,
+    hint: &'static str,
 }
 
 /// Timeout for building the docs of a clean clone on a busy machine.
-const DOCS_MAX: Duration = Duration::from_secs(30 * 60);
+const DOCS_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// All steps, fastest first.
 const STEPS: [Step; 8] = [
-    Step { name: "format", run: format, mend: "cargo xtask fix" },
-    Step { name: "rules", run: keeps_house_rules, mend: "each finding has its hint above" },
-    Step { name: "tables", run: |root| tables::run(root, true), mend: "cargo xtask tables" },
+    Step { name: "format", run: format, hint: "cargo xtask fix" },
+    Step { name: "rules", run: check_rules, hint: "each finding has its hint above" },
+    Step { name: "tables", run: |root| tables::run(root, true), hint: "cargo xtask tables" },
     Step {
         name: "dependencies",
         run: |root| dependencies::run(root, true),
-        mend: "cargo xtask deps",
+        hint: "cargo xtask deps",
     },
-    Step { name: "lints", run: lints, mend: "cargo xtask fix, and by hand what is left" },
-    Step { name: "docs", run: docs, mend: "mend the doc comments that rustdoc names above" },
-    Step { name: "package", run: package, mend: "make both crates complete for publication" },
-    Step { name: "tests", run: tests, mend: "cargo test -p CRATE TEST shows one of them alone" },
+    Step {
+        name: "lints",
+        run: lints,
+        hint: "cargo xtask fix, then fix the remaining warnings by hand",
+    },
+    Step { name: "docs", run: docs, hint: "fix the doc comments reported above" },
+    Step { name: "package", run: package, hint: "make both crates complete for publication" },
+    Step { name: "tests", run: tests, hint: "cargo test -p CRATE TEST runs a single test" },
 ];
 
 /// Runs all selected steps of `cargo xtask check`, then reports those that failed.
 pub fn check(root: &Path, arguments: &[String]) -> Result<bool> {
-    let chosen = choose(arguments)?;
+    let selected = select_steps(arguments)?;
     let mut failed = Vec::new();
-    for step in chosen {
+    for step in selected {
         println!("check: {}", step.name);
         let started = Instant::now();
         if !(step.run)(root)? {
-            println!("check: {} FAILED\n  hint: {}", step.name, step.mend);
+            println!("check: {} FAILED\n  hint: {}", step.name, step.hint);
             failed.push(step.name);
         }
         println!("check: {} took {:.1} s", step.name, started.elapsed().as_secs_f32());
     }
     match failed.as_slice() {
-        [] => println!("check: all is well"),
+        [] => println!("check: all steps passed"),
         names => println!("check: failed: {}", names.join(", ")),
     }
     Ok(failed.is_empty())
@@ -58,18 +62,18 @@ pub fn check(root: &Path, arguments: &[String]) -> Result<bool> {
 
 /// Runs `cargo xtask fix`, which applies all automatic fixes.
 pub fn fix(root: &Path) -> Result<bool> {
-    let generated = cargo(root).args(["run", "--quiet", "-p", "kontiki-protos"]).passes()?;
+    let generated = cargo(root).args(["run", "--quiet", "-p", "kontiki-protos"]).succeeds()?;
     let clippy =
         ["clippy", "--workspace", "--all-targets", "--fix", "--allow-dirty", "--allow-staged"];
-    let mended = cargo(root).args(clippy).passes()?;
-    let formatted = cargo(root).args(["fmt", "--all"]).passes()?;
+    let fixed = cargo(root).args(clippy).succeeds()?;
+    let formatted = cargo(root).args(["fmt", "--all"]).succeeds()?;
     let listed = dependencies::run(root, false)?;
     let rendered = tables::run(root, false)?;
-    Ok(generated && mended && formatted && listed && rendered)
+    Ok(generated && fixed && formatted && listed && rendered)
 }
 
-fn choose(arguments: &[String]) -> Result<Vec<&'static Step>> {
-    let mut chosen: Vec<&Step> = STEPS.iter().collect();
+fn select_steps(arguments: &[String]) -> Result<Vec<&'static Step>> {
+    let mut selected: Vec<&Step> = STEPS.iter().collect();
     let mut rest = arguments.iter();
     while let Some(flag) = rest.next() {
         let names: Vec<&str> = rest
@@ -86,25 +90,25 @@ fn choose(arguments: &[String]) -> Result<Vec<&'static Step>> {
             bail!("the gate has no step `{unknown}`\nhint: its steps are {}", known.join(", "));
         }
         match flag.as_str() {
-            "--only" if !names.is_empty() => chosen.retain(|step| names.contains(&step.name)),
-            "--skip" if !names.is_empty() => chosen.retain(|step| !names.contains(&step.name)),
+            "--only" if !names.is_empty() => selected.retain(|step| names.contains(&step.name)),
+            "--skip" if !names.is_empty() => selected.retain(|step| !names.contains(&step.name)),
             _ => bail!("unknown argument `{flag}`\nhint: --only STEP[,STEP] or --skip STEP[,STEP]"),
         }
     }
-    Ok(chosen)
+    Ok(selected)
 }
 
 fn cargo(root: &Path) -> Program {
-    Program::new("cargo").in_directory(root)
+    Program::new("cargo").current_dir(root)
 }
 
 fn format(root: &Path) -> Result<bool> {
-    cargo(root).args(["fmt", "--all", "--check"]).passes()
+    cargo(root).args(["fmt", "--all", "--check"]).succeeds()
 }
 
 fn lints(root: &Path) -> Result<bool> {
     let clippy = ["clippy", "--workspace", "--all-targets", "--locked", "--quiet", "--"];
-    cargo(root).args(clippy).args(["-D", "warnings"]).passes()
+    cargo(root).args(clippy).args(["-D", "warnings"]).succeeds()
 }
 
 /// Builds the public docs. Private items are omitted, since their docs are for readers of the
@@ -114,33 +118,34 @@ fn lints(root: &Path) -> Result<bool> {
 /// features, so compiler warnings also fail it.
 fn docs(root: &Path) -> Result<bool> {
     let doc = ["doc", "--workspace", "--no-deps", "--locked", "--quiet"];
-    let said = cargo(root).args(doc).env("RUSTDOCFLAGS", "-D warnings").finish_within(DOCS_MAX)?;
-    print!("{}{}", said.stdout, said.stderr);
-    Ok(said.success && !said.stderr.lines().any(|line| line.starts_with("warning")))
+    let output =
+        cargo(root).args(doc).env("RUSTDOCFLAGS", "-D warnings").run_with_timeout(DOCS_TIMEOUT)?;
+    print!("{}{}", output.stdout, output.stderr);
+    Ok(output.success && !output.stderr.lines().any(|line| line.starts_with("warning")))
 }
 
 fn tests(root: &Path) -> Result<bool> {
-    cargo(root).args(["test", "--workspace", "--locked", "--quiet"]).passes()
+    cargo(root).args(["test", "--workspace", "--locked", "--quiet"]).succeeds()
 }
 
 /// Checks that the two embeddable crates build without the rest of the tree.
 fn package(root: &Path) -> Result<bool> {
-    forget_unpacked_crates()?;
+    evict_cached_crates()?;
     let crates = ["package", "-p", "kontiki-types", "-p", "kontiki-raft"];
-    cargo(root).args(crates).args(["--locked", "--allow-dirty", "--quiet"]).passes()
+    cargo(root).args(crates).args(["--locked", "--allow-dirty", "--quiet"]).succeeds()
 }
 
 /// Evicts our packaged crates from Cargo's cache. It is keyed by version, so it would serve stale
 /// sources.
-fn forget_unpacked_crates() -> Result<()> {
+fn evict_cached_crates() -> Result<()> {
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from).or_else(|| {
         let home = std::env::var_os("HOME")?;
         Some(Path::new(&home).join(".cargo"))
     });
     let Some(home) = home else { return Ok(()) };
-    for kept in ["registry/src", "registry/cache"] {
-        for registry in entries(&home.join(kept)) {
-            for unpacked in entries(&registry) {
+    for cache in ["registry/src", "registry/cache"] {
+        for registry in list_dir(&home.join(cache)) {
+            for unpacked in list_dir(&registry) {
                 let name = unpacked.file_name().unwrap_or_default().to_string_lossy();
                 if !name.starts_with("kontiki-") {
                     continue;
@@ -157,12 +162,12 @@ fn forget_unpacked_crates() -> Result<()> {
 }
 
 /// Lists a directory. Returns an empty list if it does not exist.
-fn entries(folder: &Path) -> Vec<PathBuf> {
-    let read = std::fs::read_dir(folder).into_iter().flatten();
+fn list_dir(dir: &Path) -> Vec<PathBuf> {
+    let read = std::fs::read_dir(dir).into_iter().flatten();
     read.flatten().map(|entry| entry.path()).collect()
 }
 
-fn keeps_house_rules(root: &Path) -> Result<bool> {
+fn check_rules(root: &Path) -> Result<bool> {
     let findings = rules::inspect(&Tree::read(root)?);
     for finding in &findings {
         println!("{finding}");
@@ -176,11 +181,11 @@ mod tests {
 
     fn names(arguments: &[&str]) -> Vec<&'static str> {
         let arguments: Vec<String> = arguments.iter().map(|word| word.to_string()).collect();
-        choose(&arguments).expect("known steps").into_iter().map(|step| step.name).collect()
+        select_steps(&arguments).expect("known steps").into_iter().map(|step| step.name).collect()
     }
 
     #[test]
-    fn steps_are_chosen() {
+    fn selects_steps() {
         assert_eq!(names(&[]).len(), STEPS.len());
         assert_eq!(names(&["--only", "rules,format"]), ["format", "rules"]);
         assert_eq!(names(&["--only", "house"]), ["rules"]);
@@ -188,9 +193,9 @@ mod tests {
     }
 
     #[test]
-    fn unknown_steps_are_refused() {
+    fn rejects_unknown_steps() {
         for arguments in [["--only", "polish"], ["--also", "format"]] {
-            assert!(choose(&arguments.map(String::from)).is_err());
+            assert!(select_steps(&arguments.map(String::from)).is_err());
         }
     }
 }

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const HELP: &str = "\
-The gate and the acceptance runs of Kontiki.
+Kontiki's CI gate and acceptance suites.
 
 Usage: cargo xtask COMMAND
 
@@ -29,16 +29,16 @@ Usage: cargo xtask COMMAND
         the read-only gate; steps: format, lints, docs, rules, dependencies, tables, package, tests
   fix   rewrites: rustfmt, clippy's suggestions, docs/dependencies.md, the tables of the docs
   acceptance SUITE [--item ITEM]... [--small]
-        tries target/release/kontiki and writes bench/results/SUITE.json (with --small:
+        tests target/release/kontiki and writes bench/results/SUITE.json (with --small:
         target/acceptance/SUITE-small.json); suites: failover, simulation, mapreduce, moves,
         disks, operation
   released
         builds the released commits into target/released, for the upgrade tests, and compiles their
-        examples against today's crates
+        examples against the current crates
   tables [--check]
-        renders the tables of the docs from bench/results/*.json, or says which one is out of date
+        renders the tables of the docs from bench/results/*.json, or checks that they are current
   deps [--check]
-        writes docs/dependencies.md, or says that it is out of date or a licence is not allowed
+        writes docs/dependencies.md, or checks that it is current; rejects disallowed licences
 
 Example: cargo xtask acceptance failover --item leader-killed --small
 ";
@@ -67,8 +67,8 @@ fn run(arguments: &[String]) -> Result<bool> {
         "fix" => gate::fix(&root),
         "acceptance" => acceptance::run(&root, rest),
         "released" => released::build(&root),
-        "tables" => tables::run(&root, only_check(rest)?),
-        "deps" => dependencies::run(&root, only_check(rest)?),
+        "tables" => tables::run(&root, check_only(rest)?),
+        "deps" => dependencies::run(&root, check_only(rest)?),
         "help" | "--help" | "-h" => {
             print!("{HELP}");
             Ok(true)
@@ -82,7 +82,7 @@ fn run(arguments: &[String]) -> Result<bool> {
 pub(crate) const COMMANDS: [&str; 7] =
     ["check", "fix", "acceptance", "released", "tables", "deps", "help"];
 
-fn only_check(rest: &[String]) -> Result<bool> {
+fn check_only(rest: &[String]) -> Result<bool> {
     match rest {
         [] => Ok(false),
         [flag] if flag == "--check" => Ok(true),

@@ -14,10 +14,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Grace period between SIGTERM and SIGKILL, for a program to stop its children.
-const GRACE: Duration = Duration::from_secs(15);
+const GRACE_PERIOD: Duration = Duration::from_secs(15);
 
 /// The output and exit status of a finished program.
-pub struct Finished {
+pub struct Output {
     pub success: bool,
     /// The exit code, or `None` if a signal killed the program.
     pub code: Option<i32>,
@@ -66,7 +66,7 @@ impl Program {
         self
     }
 
-    pub fn in_directory(mut self, directory: &Path) -> Program {
+    pub fn current_dir(mut self, directory: &Path) -> Program {
         self.command.current_dir(directory);
         self
     }
@@ -78,20 +78,20 @@ impl Program {
     }
 
     /// Runs the program with inherited stdout and stderr, and returns whether it succeeded.
-    pub fn passes(mut self) -> Result<bool> {
+    pub fn succeeds(mut self) -> Result<bool> {
         let status = self.command.stdin(Stdio::null()).status();
         Ok(status.with_context(|| format!("cannot run `{}`", self.name))?.success())
     }
 
-    /// Like [`Program::output_within`], with a 60 s timeout.
+    /// Like [`Program::output_with_timeout`], with a 60 s timeout.
     pub fn output(self) -> Result<String> {
-        self.output_within(Duration::from_secs(60))
+        self.output_with_timeout(Duration::from_secs(60))
     }
 
     /// Runs the program and returns its stdout. Fails if the program fails or exceeds `limit`.
-    pub fn output_within(self, limit: Duration) -> Result<String> {
+    pub fn output_with_timeout(self, limit: Duration) -> Result<String> {
         let name = self.name.clone();
-        let finished = self.finish_within(limit)?;
+        let finished = self.run_with_timeout(limit)?;
         if !finished.success {
             bail!("`{name}` failed:\n{}{}", finished.stdout, finished.stderr);
         }
@@ -99,7 +99,7 @@ impl Program {
     }
 
     /// Runs the program to completion. After `limit`, kills it and its children.
-    pub fn finish_within(mut self, limit: Duration) -> Result<Finished> {
+    pub fn run_with_timeout(mut self, limit: Duration) -> Result<Output> {
         let input = self.input.take();
         self.command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
         self.command.stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -116,11 +116,11 @@ impl Program {
         if let Some(writer) = writer {
             let _ = writer.join();
         }
-        Ok(Finished {
+        Ok(Output {
             success: status.success(),
             code: status.code(),
-            stdout: joined(stdout),
-            stderr: joined(stderr),
+            stdout: join_reader(stdout),
+            stderr: join_reader(stderr),
         })
     }
 
@@ -131,8 +131,8 @@ impl Program {
         self.spawn_with_output(log)
     }
 
-    /// Like [`Program::spawn_logged`], but keeps stdin open until [`Group::close_input`].
-    pub fn spawn_logged_with_input(mut self, log: &Path) -> Result<Group> {
+    /// Like [`Program::spawn_logged`], but keeps stdin open until [`Group::close_stdin`].
+    pub fn spawn_logged_with_stdin(mut self, log: &Path) -> Result<Group> {
         self.command.stdin(Stdio::piped());
         self.spawn_with_output(log)
     }
@@ -185,7 +185,7 @@ impl Group {
     }
 
     /// Closes the program's stdin, if open.
-    pub fn close_input(&mut self) {
+    pub fn close_stdin(&mut self) {
         drop(self.process.child_mut().stdin.take());
     }
 
@@ -196,7 +196,7 @@ impl Group {
             return Ok(status);
         }
         let _ = self.signal("TERM");
-        if self.process.wait_timeout(GRACE).is_none() {
+        if self.process.wait_timeout(GRACE_PERIOD).is_none() {
             self.process.kill();
         }
         bail!("did not exit within {} s", limit.as_secs_f32());
@@ -214,7 +214,7 @@ struct Registration(u32);
 impl Registration {
     fn new(group: u32) -> Registration {
         running().insert(group);
-        remember_running();
+        write_mirror();
         Registration(group)
     }
 }
@@ -222,42 +222,42 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         running().remove(&self.0);
-        remember_running();
+        write_mirror();
     }
 }
 
 /// Terminates all running groups. This is the last resort when an item times out.
-pub fn end_all_groups() {
+pub fn terminate_all_groups() {
     let signal_all = |signal| {
         let groups: Vec<String> = running().iter().map(|id| format!("-{id}")).collect();
         let _ = send_signal(&groups, signal);
     };
     signal_all("TERM");
     // A group is deregistered when its owner drops it.
-    wait::poll(GRACE, POLL_INTERVAL, || running().is_empty().then_some(()));
+    wait::poll(GRACE_PERIOD, POLL_INTERVAL, || running().is_empty().then_some(()));
     signal_all("KILL");
 }
 
 /// Mirrors the running group ids to `file`, so that a script can clean up if xtask itself is
 /// killed.
-pub fn list_groups_in(file: PathBuf) {
-    *listing() = Some(file);
-    remember_running();
+pub fn mirror_groups_to(file: PathBuf) {
+    *mirror_file() = Some(file);
+    write_mirror();
 }
 
 static RUNNING: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
-static LISTING: Mutex<Option<PathBuf>> = Mutex::new(None);
+static MIRROR_FILE: Mutex<Option<PathBuf>> = Mutex::new(None);
 
 fn running() -> MutexGuard<'static, BTreeSet<u32>> {
     RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn listing() -> MutexGuard<'static, Option<PathBuf>> {
-    LISTING.lock().unwrap_or_else(PoisonError::into_inner)
+fn mirror_file() -> MutexGuard<'static, Option<PathBuf>> {
+    MIRROR_FILE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn remember_running() {
-    if let Some(file) = listing().as_ref() {
+fn write_mirror() {
+    if let Some(file) = mirror_file().as_ref() {
         let ids: String = running().iter().map(|id| format!("{id}\n")).collect();
         // Best effort: the list is rarely needed.
         let _ = std::fs::write(file, ids);
@@ -274,7 +274,7 @@ fn read_all(pipe: Option<impl Read + Send + 'static>) -> JoinHandle<Vec<u8>> {
     })
 }
 
-fn joined(reader: JoinHandle<Vec<u8>>) -> String {
+fn join_reader(reader: JoinHandle<Vec<u8>>) -> String {
     String::from_utf8_lossy(&reader.join().unwrap_or_default()).into_owned()
 }
 
@@ -283,23 +283,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn output_and_input_pass_through() {
-        let said = Program::new("cat").input(b"hello".to_vec()).output().expect("cat runs");
-        assert_eq!(said, "hello");
+    fn pipes_stdin_to_stdout() {
+        let output = Program::new("cat").input(b"hello".to_vec()).output().expect("cat runs");
+        assert_eq!(output, "hello");
     }
 
     #[test]
-    fn a_program_over_its_time_is_killed_with_its_children() {
+    fn timeout_kills_process_group() {
         let started = std::time::Instant::now();
         let result = Program::new("sh")
             .args(["-c", "sleep 60 & sleep 60"])
-            .finish_within(Duration::from_millis(200));
+            .run_with_timeout(Duration::from_millis(200));
         assert!(result.is_err());
         assert!(started.elapsed() < Duration::from_secs(20));
     }
 
     #[test]
-    fn a_failing_program_says_what_it_said() {
+    fn error_includes_stderr() {
         let error = Program::new("sh").args(["-c", "echo why >&2; exit 3"]).output();
         assert!(error.expect_err("exit 3").to_string().contains("why"));
     }

@@ -182,13 +182,13 @@ pub fn is_test_attribute(tokens: &[Token<'_>]) -> bool {
 /// Returns the position after the item whose attributes start at `at`.
 fn end_of_item(tokens: &[Token<'_>], mut at: usize) -> usize {
     while matches(&tokens[at..], &["#", "["]) {
-        at = after_group(tokens, at + 1);
+        at = skip_group(tokens, at + 1);
     }
     while at < tokens.len() {
         match tokens[at].text {
             ";" => return at + 1,
-            "{" => return after_group(tokens, at),
-            "(" | "[" => at = after_group(tokens, at),
+            "{" => return skip_group(tokens, at),
+            "(" | "[" => at = skip_group(tokens, at),
             _ => at += 1,
         }
     }
@@ -196,7 +196,7 @@ fn end_of_item(tokens: &[Token<'_>], mut at: usize) -> usize {
 }
 
 /// Returns the position after the bracket that closes the one at `at`.
-pub fn after_group(tokens: &[Token<'_>], mut at: usize) -> usize {
+pub fn skip_group(tokens: &[Token<'_>], mut at: usize) -> usize {
     let mut depth = 0usize;
     while at < tokens.len() {
         match tokens[at].text {
@@ -280,15 +280,15 @@ impl<'a> Scanner<'a> {
         } else if rest.starts_with("//") {
             self.comment(rest.find('\n').unwrap_or(rest.len()));
         } else if rest.starts_with("/*") {
-            self.comment(block_comment(rest));
-        } else if let Some(length) = string(rest) {
+            self.comment(block_comment_length(rest));
+        } else if let Some(length) = string_length(rest) {
             self.token(Kind::Literal, length);
         } else if first == '\'' {
-            let (kind, length) = quote(rest);
+            let (kind, length) = classify_quote(rest);
             self.token(kind, length);
         } else if first.is_alphanumeric() || first == '_' {
             let kind = if first.is_ascii_digit() { Kind::Literal } else { Kind::Word };
-            self.token(kind, word(rest));
+            self.token(kind, word_length(rest));
         } else if rest.starts_with("::") {
             self.token(Kind::Punctuation, 2);
         } else {
@@ -312,12 +312,12 @@ impl<'a> Scanner<'a> {
     }
 }
 
-fn word(rest: &str) -> usize {
+fn word_length(rest: &str) -> usize {
     rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len())
 }
 
 /// Returns the length of the possibly nested block comment at the start of `rest`.
-fn block_comment(rest: &str) -> usize {
+fn block_comment_length(rest: &str) -> usize {
     let mut depth = 0usize;
     let mut at = 0;
     while at < rest.len() {
@@ -340,13 +340,13 @@ fn block_comment(rest: &str) -> usize {
 
 /// Returns the length of the string literal at the start of `rest`, including its prefix (`b`, `c`,
 /// `r`) and hashes.
-fn string(rest: &str) -> Option<usize> {
+fn string_length(rest: &str) -> Option<usize> {
     let prefix = ["br", "cr", "b", "c", "r", ""].into_iter().find(|prefix| {
         rest.strip_prefix(prefix).is_some_and(|after| after.starts_with(['"', '#']))
     })?;
     let after = &rest[prefix.len()..];
     if !prefix.ends_with('r') {
-        return after.starts_with('"').then(|| prefix.len() + plain_string(after));
+        return after.starts_with('"').then(|| prefix.len() + plain_string_length(after));
     }
     let hashes = after.len() - after.trim_start_matches('#').len();
     // `r#name` is a raw identifier.
@@ -359,7 +359,7 @@ fn string(rest: &str) -> Option<usize> {
     Some(prefix.len() + hashes + 1 + length)
 }
 
-fn plain_string(after: &str) -> usize {
+fn plain_string_length(after: &str) -> usize {
     let mut escaped = false;
     for (at, c) in after.char_indices().skip(1) {
         match c {
@@ -373,7 +373,7 @@ fn plain_string(after: &str) -> usize {
 }
 
 /// Returns the kind and length of the character literal or lifetime at the start of `rest`.
-fn quote(rest: &str) -> (Kind, usize) {
+fn classify_quote(rest: &str) -> (Kind, usize) {
     let mut inside = rest.char_indices().skip(1);
     match (inside.next(), inside.next()) {
         (Some((_, '\\')), Some(_)) => {
@@ -381,6 +381,6 @@ fn quote(rest: &str) -> (Kind, usize) {
             (Kind::Literal, end)
         }
         (Some(_), Some((at, '\''))) => (Kind::Literal, at + 1),
-        _ => (Kind::Lifetime, 1 + word(&rest[1..])),
+        _ => (Kind::Lifetime, 1 + word_length(&rest[1..])),
     }
 }

@@ -16,7 +16,7 @@ const BEGIN_CLOSE: &str = " -->";
 const END: &str = "<!-- /table -->";
 
 /// Regenerates the tables. With `only_check`, reports whether they are current instead.
-pub fn run(root: &Path, only_check: bool) -> Result<bool> {
+pub fn run(root: &Path, check_only: bool) -> Result<bool> {
     let mut current = true;
     for document in DOCUMENTS {
         let path = root.join(document);
@@ -26,8 +26,8 @@ pub fn run(root: &Path, only_check: bool) -> Result<bool> {
         if rendered == text {
             continue;
         }
-        if only_check {
-            println!("{document}: a table is not what bench/results/ says");
+        if check_only {
+            println!("{document}: a table differs from bench/results/");
             current = false;
         } else {
             std::fs::write(&path, rendered).with_context(|| format!("cannot write {document}"))?;
@@ -43,7 +43,7 @@ fn replace_tables(text: &str, table: impl Fn(&str) -> Result<String>) -> Result<
     while let Some(begin) = rest.find(BEGIN) {
         let after = &rest[begin + BEGIN.len()..];
         let Some((name, body)) = after.split_once(BEGIN_CLOSE) else {
-            bail!("a marker without its end: {}", after.lines().next().unwrap_or_default());
+            bail!("unterminated marker: {}", after.lines().next().unwrap_or_default());
         };
         let Some(end) = body.find(END) else {
             bail!("the table {name} is not closed by {END}");
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_between_the_markers_is_replaced() {
+    fn replaces_text_between_markers() {
         let text = "a\n<!-- table: x -->\nold\n<!-- /table -->\nb\n";
         let rendered = replace_tables(text, |name| Ok(format!("new {name}"))).expect("closed");
         assert_eq!(rendered, "a\n<!-- table: x -->\nnew x\n<!-- /table -->\nb\n");
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_without_an_end_is_refused() {
+    fn rejects_unclosed_table() {
         assert!(replace_tables("<!-- table: x -->\nold\n", |_| Ok(String::new())).is_err());
     }
 }

@@ -34,7 +34,7 @@ impl Tree {
     pub fn read(root: &Path) -> Result<Tree> {
         let listing = Program::new("git")
             .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-            .in_directory(root)
+            .current_dir(root)
             .output()?;
         let mut files = BTreeMap::new();
         for path in listing.split('\0').filter(|path| !path.is_empty()) {
@@ -53,7 +53,7 @@ impl Tree {
 
     /// Builds a tree from paths and contents.
     #[cfg(test)]
-    pub fn of(files: &[(&str, &str)]) -> Tree {
+    pub fn from_files(files: &[(&str, &str)]) -> Tree {
         let files =
             files.iter().map(|(path, text)| (path.to_string(), File::new(text.to_string())));
         Tree { files: files.collect() }
@@ -85,10 +85,10 @@ impl Tree {
         self.files
             .keys()
             .filter_map(|path| path.strip_suffix("/Cargo.toml"))
-            .filter(|folder| *folder == "xtask" || is_crate_folder(folder))
+            .filter(|dir| *dir == "xtask" || is_crate_dir(dir))
     }
 }
 
-fn is_crate_folder(folder: &str) -> bool {
-    folder.strip_prefix("crates/").is_some_and(|name| !name.contains('/'))
+fn is_crate_dir(dir: &str) -> bool {
+    dir.strip_prefix("crates/").is_some_and(|name| !name.contains('/'))
 }

@@ -12,7 +12,7 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-static ON: AtomicBool = AtomicBool::new(false);
+static ENABLED: AtomicBool = AtomicBool::new(false);
 static COUNT: AtomicU64 = AtomicU64::new(0);
 
 /// An allocator wrapper that counts allocations.
@@ -22,17 +22,17 @@ pub struct Counting<A>(pub A);
 #[expect(unsafe_code, reason = "an allocator cannot be written without")]
 unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note();
+        record_allocation();
         unsafe { self.0.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note();
+        record_allocation();
         unsafe { self.0.alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        note();
+        record_allocation();
         unsafe { self.0.realloc(pointer, layout, size) }
     }
 
@@ -42,8 +42,8 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for Counting<A> {
 }
 
 #[inline]
-fn note() {
-    if ON.load(Relaxed) {
+fn record_allocation() {
+    if ENABLED.load(Relaxed) {
         COUNT.fetch_add(1, Relaxed);
     }
 }
@@ -52,10 +52,10 @@ fn note() {
 /// allocator is not [`Counting`].
 pub fn count<T>(work: impl FnOnce() -> T) -> (T, Option<u64>) {
     COUNT.store(0, Relaxed);
-    ON.store(true, Relaxed);
+    ENABLED.store(true, Relaxed);
     drop(std::hint::black_box(Box::new(0_u8)));
     let installed = COUNT.swap(0, Relaxed) > 0;
     let result = work();
-    ON.store(false, Relaxed);
+    ENABLED.store(false, Relaxed);
     (result, installed.then(|| COUNT.load(Relaxed)))
 }

@@ -19,12 +19,12 @@ pub(crate) fn usage(pids: &[u32]) -> Option<Usage> {
     if pids.is_empty() {
         return None;
     }
-    pids.iter().try_fold(Usage::default(), |sum, pid| {
-        let one = usage_of(&pid.to_string())?;
+    pids.iter().try_fold(Usage::default(), |total, pid| {
+        let process = usage_of(&pid.to_string())?;
         Some(Usage {
-            cpu_seconds: sum.cpu_seconds + one.cpu_seconds,
-            rss_bytes: sum.rss_bytes + one.rss_bytes,
-            disk_bytes: sum.disk_bytes + one.disk_bytes,
+            cpu_seconds: total.cpu_seconds + process.cpu_seconds,
+            rss_bytes: total.rss_bytes + process.rss_bytes,
+            disk_bytes: total.disk_bytes + process.disk_bytes,
         })
     })
 }
@@ -77,7 +77,7 @@ pub(crate) fn listening_on(ports: &BTreeSet<u16>) -> Vec<u32> {
     let Ok(processes) = fs::read_dir("/proc") else { return Vec::new() };
     processes
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok())
-        .filter(|pid| !sockets.is_empty() && holds_one_of(*pid, &sockets))
+        .filter(|pid| !sockets.is_empty() && owns_any_socket(*pid, &sockets))
         .collect()
 }
 
@@ -91,7 +91,7 @@ fn listener(line: &str) -> Option<(u16, &str)> {
     listens.then_some((port, *fields.get(9)?))
 }
 
-fn holds_one_of(pid: u32, sockets: &BTreeSet<String>) -> bool {
+fn owns_any_socket(pid: u32, sockets: &BTreeSet<String>) -> bool {
     let Ok(files) = fs::read_dir(format!("/proc/{pid}/fd")) else { return false };
     files
         .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
@@ -103,14 +103,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn cpu_time_is_found_behind_any_program_name() {
+    fn parses_cpu_time_after_any_name() {
         let stat = "7 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 250 30 0 0 20 0 1 0 99";
         assert_eq!(cpu_ticks(stat), Some(280));
         assert_eq!(cpu_ticks("7 (a"), None);
     }
 
     #[test]
-    fn this_process_uses_memory() {
+    fn reads_own_usage() {
         let usage = usage(&[std::process::id()]).expect("this process exists");
         assert!(usage.rss_bytes > 1 << 16);
         assert_eq!(super::usage(&[]), None);
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_is_found_by_its_port() {
+    fn finds_listener_by_port() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let port = listener.local_addr().expect("bound").port();
         assert_eq!(listening_on(&BTreeSet::from([port])), [std::process::id()]);

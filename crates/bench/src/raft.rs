@@ -172,8 +172,8 @@ pub fn drive<G: Group>(group: &mut G, entries: u64, depth: u64) -> u64 {
         messages += group.round();
         group.compact();
     }
-    let [one, two, three] = group.sums();
-    assert!(one == two && two == three, "the replicas differ");
+    let [first, second, third] = group.sums();
+    assert!(first == second && second == third, "the replicas differ");
     messages
 }
 
@@ -329,9 +329,9 @@ mod ours {
         }
 
         fn compact(&mut self) {
-            let least = self.nodes.iter().map(|node| node.applied.0).min().unwrap_or(0);
-            if least >= self.compacted + 2 * KEEP {
-                self.compacted = least - KEEP;
+            let min_applied = self.nodes.iter().map(|node| node.applied.0).min().unwrap_or(0);
+            if min_applied >= self.compacted + 2 * KEEP {
+                self.compacted = min_applied - KEEP;
                 for node in &mut self.nodes {
                     node.raft.compact(Index(self.compacted));
                 }

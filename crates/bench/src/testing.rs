@@ -13,7 +13,7 @@ use kontiki_resp::{Encoder, Protocol, RequestParse, RequestParser};
 #[derive(Default)]
 struct Store {
     values: Mutex<HashMap<Bytes, Bytes>>,
-    forgets: AtomicBool,
+    drops_writes: AtomicBool,
     /// If set, the address to which all keys are redirected.
     moved_to: Mutex<Option<String>>,
 }
@@ -44,33 +44,33 @@ impl RespServer {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.store.values.lock().expect("no panic holds it").len()
+        self.store.values.lock().expect("not poisoned").len()
     }
 
     /// Makes `SET` acknowledge writes without storing them.
-    pub(crate) fn forget_writes(&self) {
-        self.store.forgets.store(true, Ordering::Relaxed);
+    pub(crate) fn drop_writes(&self) {
+        self.store.drops_writes.store(true, Ordering::Relaxed);
     }
 
     /// Redirects every `GET` and `SET` to `other`.
     pub(crate) fn move_to(&self, other: &Self) {
-        *self.store.moved_to.lock().expect("no panic holds it") = Some(other.address());
+        *self.store.moved_to.lock().expect("not poisoned") = Some(other.address());
     }
 }
 
 fn serve(mut stream: TcpStream, port: u16, store: &Store) {
     let (mut parser, mut input) = (RequestParser::default(), BytesMut::new());
-    let (mut args, mut piece) = (Vec::new(), [0; 4096]);
+    let (mut args, mut chunk) = (Vec::new(), [0; 4096]);
     loop {
-        match stream.read(&mut piece) {
-            Ok(read) if read > 0 => input.extend_from_slice(&piece[..read]),
+        match stream.read(&mut chunk) {
+            Ok(read) if read > 0 => input.extend_from_slice(&chunk[..read]),
             _ => return,
         }
         let mut out = Vec::new();
         let closes = loop {
             match parser.parse(&mut input, &mut args) {
                 RequestParse::Incomplete => break false,
-                RequestParse::Request => answer(&args, port, store, &mut out),
+                RequestParse::Request => execute(&args, port, store, &mut out),
                 RequestParse::Invalid(error) => {
                     Encoder::new(&mut out, Protocol::Resp2).error(error.to_string());
                     break true;
@@ -83,13 +83,13 @@ fn serve(mut stream: TcpStream, port: u16, store: &Store) {
     }
 }
 
-fn answer(args: &[Bytes], port: u16, store: &Store, out: &mut Vec<u8>) {
+fn execute(args: &[Bytes], port: u16, store: &Store, out: &mut Vec<u8>) {
     let mut reply = Encoder::new(out, Protocol::Resp2);
-    let moved = store.moved_to.lock().expect("no panic holds it").clone();
-    let mut values = store.values.lock().expect("no panic holds it");
+    let moved = store.moved_to.lock().expect("not poisoned").clone();
+    let mut values = store.values.lock().expect("not poisoned");
     match args {
         [name] if name == "PING" => reply.simple("PONG"),
-        [name, what] if name == "CLUSTER" && what == "SLOTS" => {
+        [name, subcommand] if name == "CLUSTER" && subcommand == "SLOTS" => {
             reply.array(1);
             reply.array(3);
             reply.integer(0);
@@ -106,7 +106,7 @@ fn answer(args: &[Bytes], port: u16, store: &Store, out: &mut Vec<u8>) {
             None => reply.null(),
         },
         [name, key, value] if name == "SET" => {
-            if !store.forgets.load(Ordering::Relaxed) {
+            if !store.drops_writes.load(Ordering::Relaxed) {
                 // Copy, so that a value does not pin the whole read buffer.
                 values.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             }

@@ -1,10 +1,10 @@
 //! Legacy numeric aliases for suites and items, still accepted on the command line.
 
 /// A legacy name and its current name.
-type Renamed = (&'static str, &'static str);
+type Alias = (&'static str, &'static str);
 
 /// Each suite's number, name and item aliases.
-const SUITES: [(&str, &str, &[Renamed]); 5] = [
+const SUITES: [(&str, &str, &[Alias]); 5] = [
     (
         "2",
         "failover",
@@ -87,18 +87,18 @@ const SUITES: [(&str, &str, &[Renamed]); 5] = [
 ];
 
 /// Resolves a suite number to its name. Returns any other input unchanged.
-pub(super) fn suite(said: &str) -> &str {
-    SUITES.iter().find(|(number, ..)| *number == said).map_or(said, |(_, name, _)| name)
+pub(super) fn suite(input: &str) -> &str {
+    SUITES.iter().find(|(number, ..)| *number == input).map_or(input, |(_, name, _)| name)
 }
 
 /// Resolves an item number to item names (`2` matches 2a, 2b, …). Returns an empty list if none
 /// matches.
-pub(super) fn items(suite: &str, said: &str) -> Vec<&'static str> {
+pub(super) fn items(suite: &str, input: &str) -> Vec<&'static str> {
     let all = SUITES.iter().filter(|(_, name, _)| *name == suite).flat_map(|(.., items)| *items);
-    let is_meant = |number: &str| {
-        number == said || number.trim_end_matches(|c: char| c.is_ascii_lowercase()) == said
+    let matches_input = |number: &str| {
+        number == input || number.trim_end_matches(|c: char| c.is_ascii_lowercase()) == input
     };
-    all.filter(|(number, _)| is_meant(number)).map(|(_, name)| *name).collect()
+    all.filter(|(number, _)| matches_input(number)).map(|(_, name)| *name).collect()
 }
 
 #[cfg(test)]
@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_number_still_names_an_item() {
+    fn every_alias_names_an_item() {
         for (number, name, items) in SUITES {
             assert_eq!(suite(number), name);
             let suite = super::super::SUITES.iter().find(|suite| suite.name == name);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_means_all_its_letters() {
+    fn number_matches_lettered_items() {
         assert_eq!(items("moves", "6"), ["idle-groups", "busy-groups"]);
         assert_eq!(items("moves", "6b"), ["busy-groups"]);
         assert!(items("moves", "kills").is_empty());

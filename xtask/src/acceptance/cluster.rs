@@ -15,8 +15,8 @@ use super::{Context, wait};
 use crate::program::{Group, Program};
 
 /// Startup timeout. Allows for elections and a busy machine.
-const READY_MAX: Duration = Duration::from_secs(30);
-const STOP_MAX: Duration = Duration::from_secs(20);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A cluster started by `kontiki up`. Dropping it kills all its processes.
 pub struct Cluster {
@@ -72,8 +72,9 @@ impl Cluster {
     ) -> Result<Cluster> {
         let log = fresh_log(context)?;
         let arguments = up_arguments(context, free_base_port()?);
-        let one: &[&str] = if flags.contains(&"--groups") { &[] } else { &["--groups", "1"] };
-        let mut up = Program::new(&context.binary).args(arguments).args(one).args(flags);
+        let default_groups: &[&str] =
+            if flags.contains(&"--groups") { &[] } else { &["--groups", "1"] };
+        let mut up = Program::new(&context.binary).args(arguments).args(default_groups).args(flags);
         for (key, value) in environment {
             up = up.env(key, value);
         }
@@ -106,7 +107,7 @@ impl Cluster {
     }
 
     /// Starts on the existing data, or creates a cluster with the defaults of `up`.
-    pub fn start_as_it_is(context: &Context, base: u16) -> Result<Cluster> {
+    pub fn start_with_defaults(context: &Context, base: u16) -> Result<Cluster> {
         Cluster::start_at_with(context, base, &[], &[])
     }
 
@@ -125,7 +126,7 @@ impl Cluster {
 
     /// Waits for `up` to print `ready`, and returns its cluster.
     pub fn await_ready(context: &Context, mut up: Group) -> Result<Cluster> {
-        let nodes = cluster::await_ready(up.process_mut(), READY_MAX)?;
+        let nodes = cluster::await_ready(up.process_mut(), READY_TIMEOUT)?;
         if nodes.len() != 3 {
             bail!("up printed {} nodes instead of 3: {nodes:?}", nodes.len());
         }
@@ -145,32 +146,34 @@ impl Cluster {
 
     /// Returns the cluster status as seen by `node`.
     pub fn status(&self, node: usize) -> Result<Status> {
-        let said = Program::new(&self.binary)
+        let output = Program::new(&self.binary)
             .args(["cluster", "status", "--json", "--addr"])
             .args([self.nodes[node].grpc.to_string()])
-            .output_within(Duration::from_secs(10))?;
-        serde_json::from_str(&said).with_context(|| format!("status --json said: {said}"))
+            .output_with_timeout(Duration::from_secs(10))?;
+        serde_json::from_str(&output)
+            .with_context(|| format!("unexpected output of status --json: {output}"))
     }
 
     /// Waits until node `asked` knows a leader, and returns the leader's index.
-    pub fn leader(&self, asked: usize) -> Result<usize> {
-        wait::until("a leader", READY_MAX, || {
+    pub fn leader(&self, observer: usize) -> Result<usize> {
+        wait::until("a leader", READY_TIMEOUT, || {
             // A starting node may reject the request; retry.
-            let Ok(status) = self.status(asked) else { return Ok(None) };
+            let Ok(status) = self.status(observer) else { return Ok(None) };
             let leader = status.groups.first().and_then(|group| group.leader);
             Ok(leader.and_then(|id| self.nodes.iter().position(|node| node.id == id)))
         })
     }
 
     /// Waits until node `asked` reports a leader and all nodes alive.
-    pub fn await_whole(&self, asked: usize) -> Result<()> {
-        wait::until("all nodes alive with a leader", READY_MAX, || {
-            let Ok(status) = self.status(asked) else { return Ok(None) };
+    pub fn await_healthy(&self, observer: usize) -> Result<()> {
+        wait::until("all nodes alive with a leader", READY_TIMEOUT, || {
+            let Ok(status) = self.status(observer) else { return Ok(None) };
             let alive = status.nodes.iter().filter(|node| node.alive).count();
             let known = |id| self.nodes.iter().any(|node| node.id == id);
-            let whole = alive == self.nodes.len() && status.nodes.iter().all(|node| known(node.id));
-            let led = status.groups.first().is_some_and(|group| group.leader.is_some());
-            Ok((whole && led).then_some(()))
+            let all_alive =
+                alive == self.nodes.len() && status.nodes.iter().all(|node| known(node.id));
+            let has_leader = status.groups.first().is_some_and(|group| group.leader.is_some());
+            Ok((all_alive && has_leader).then_some(()))
         })
     }
 
@@ -178,7 +181,7 @@ impl Cluster {
     pub fn kill(&mut self, node: usize) -> Result<()> {
         let node = &mut self.nodes[node];
         send_signal(&[node.pid], "KILL")?;
-        node.await_end()?;
+        node.await_exit()?;
         node.successor = None;
         Ok(())
     }
@@ -187,7 +190,7 @@ impl Cluster {
     pub fn terminate(&mut self, node: usize) -> Result<()> {
         let node = &mut self.nodes[node];
         send_signal(&[node.pid], "TERM")?;
-        node.await_end()?;
+        node.await_exit()?;
         node.successor = None;
         Ok(())
     }
@@ -212,31 +215,31 @@ impl Cluster {
     }
 
     /// Restarts a node with its old arguments, expects it to fail, and returns its stderr.
-    pub fn refused_again(&self, node: usize) -> Result<String> {
-        let finished = self.nodes[node].program()?.finish_within(READY_MAX)?;
+    pub fn expect_restart_failure(&self, node: usize) -> Result<String> {
+        let finished = self.nodes[node].program()?.run_with_timeout(READY_TIMEOUT)?;
         if finished.success {
-            bail!("node {} started and ended well", self.nodes[node].id);
+            bail!("node {} started although it should have failed", self.nodes[node].id);
         }
         Ok(finished.stderr)
     }
 
     /// Waits for the node to exit on its own.
-    pub fn await_end(&mut self, node: usize) -> Result<()> {
-        self.nodes[node].await_end()
+    pub fn await_exit(&mut self, node: usize) -> Result<()> {
+        self.nodes[node].await_exit()
     }
 
     /// Sends SIGKILL to all nodes at once, and to `up`, which could otherwise shut them down
     /// cleanly.
     pub fn kill_all(mut self) -> Result<()> {
-        self.kill_where_it_is()
+        self.kill_all_in_place()
     }
 
     /// Like [`Cluster::kill_all`], without consuming the cluster. The caller may only drop it
     /// afterwards.
-    pub fn kill_where_it_is(&mut self) -> Result<()> {
+    pub fn kill_all_in_place(&mut self) -> Result<()> {
         let pids: Vec<u32> = self.nodes.iter().map(|node| node.pid).chain([self.up.id()]).collect();
         send_signal(&pids, "KILL")?;
-        self.nodes.iter_mut().try_for_each(Node::await_end)
+        self.nodes.iter_mut().try_for_each(Node::await_exit)
     }
 
     /// Restarts a killed node with its original arguments and environment.
@@ -245,8 +248,8 @@ impl Cluster {
     }
 
     /// Restarts a killed node on an empty directory, joining as a new member through `witness`.
-    pub fn rejoin(&mut self, context: &Context, node: usize, witness: usize) -> Result<()> {
-        let join = self.nodes[witness].grpc.to_string();
+    pub fn rejoin(&mut self, context: &Context, node: usize, seed: usize) -> Result<()> {
+        let join = self.nodes[seed].grpc.to_string();
         self.nodes[node].relaunch(context, &["--join", &join]).context("rejoining a node")
     }
 
@@ -254,7 +257,7 @@ impl Cluster {
     pub fn freeze(&self, node: usize) -> Result<()> {
         let node = &self.nodes[node];
         send_signal(&[node.pid], "STOP")?;
-        wait::until("a frozen process", STOP_MAX, || {
+        wait::until("the node to be suspended", STOP_TIMEOUT, || {
             Ok(procfs::is_suspended(node.pid)?.then_some(()))
         })
     }
@@ -274,11 +277,11 @@ impl Cluster {
                 group.signal("INT")?;
             }
         }
-        let status = self.up.wait(STOP_MAX).context("after Ctrl-C, up")?;
+        let status = self.up.wait(STOP_TIMEOUT).context("after Ctrl-C, up")?;
         if !status.success() {
-            bail!("after Ctrl-C, up ended with {status}");
+            bail!("after Ctrl-C, up exited with {status}");
         }
-        self.nodes.iter_mut().try_for_each(Node::await_end)
+        self.nodes.iter_mut().try_for_each(Node::await_exit)
     }
 }
 
@@ -299,7 +302,7 @@ impl Node {
     fn program(&self) -> Result<Program> {
         let Launch { arguments, environment, directory } = &self.launch;
         let (program, arguments) = arguments.split_first().context("an empty command line")?;
-        Ok(Program::new(program).args(arguments).environment(environment).in_directory(directory))
+        Ok(Program::new(program).args(arguments).environment(environment).current_dir(directory))
     }
 
     /// Starts the node again with extra arguments, and waits until it listens.
@@ -319,9 +322,9 @@ impl Node {
         Ok(self.launch.directory.join(directory))
     }
 
-    fn await_end(&mut self) -> Result<()> {
+    fn await_exit(&mut self) -> Result<()> {
         let id = self.id;
-        wait::until(&format!("the end of node {id}"), STOP_MAX, || {
+        wait::until(&format!("node {id} to exit"), STOP_TIMEOUT, || {
             if let Some(group) = &mut self.successor {
                 return Ok((!group.is_running()).then_some(()));
             }
@@ -332,7 +335,7 @@ impl Node {
 
 /// Waits until a starting node accepts Redis connections. Fails if it exits first.
 fn await_listening(node: &mut Group, resp: SocketAddr) -> Result<()> {
-    wait::until("the node to listen", READY_MAX, || {
+    wait::until("the node to listen", READY_TIMEOUT, || {
         if !node.is_running() {
             bail!("the node exited:\n{}", tail(&node.stderr(), 20));
         }
@@ -354,7 +357,7 @@ pub fn up_arguments(context: &Context, base: u16) -> Vec<OsString> {
 pub fn fresh_log(context: &Context) -> Result<PathBuf> {
     let paths = (1..).map(|start| context.scratch.join(format!("up-{start}")));
     let mut fresh = paths.filter(|path| !path.with_extension("out").exists());
-    fresh.next().context("starts can be numbered")
+    fresh.next().context("an unused log name")
 }
 
 /// Returns a base port whose derived ports are all currently free.

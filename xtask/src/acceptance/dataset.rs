@@ -13,12 +13,12 @@ const BATCH: u64 = 64;
 
 /// The dimensions of a data set.
 #[derive(Clone, Copy)]
-pub(super) struct Data {
+pub(super) struct Dataset {
     pub(super) keys: u64,
     pub(super) value_bytes: usize,
 }
 
-impl Data {
+impl Dataset {
     pub(super) fn bytes(self) -> u64 {
         self.keys * self.value_bytes as u64
     }
@@ -36,25 +36,25 @@ pub(super) fn value(number: u64, length: usize) -> Vec<u8> {
 }
 
 /// Writes each key once, spreading the clients over `addresses`.
-pub(super) fn fill(addresses: &[SocketAddr], data: Data) -> Result<()> {
-    let begun = Instant::now();
-    fill_by(addresses, data, write)?;
-    println!("{} MB written in {:.1} s", data.bytes() >> 20, begun.elapsed().as_secs_f64());
+pub(super) fn fill(addresses: &[SocketAddr], data: Dataset) -> Result<()> {
+    let start = Instant::now();
+    fill_with(addresses, data, write)?;
+    println!("{} MB written in {:.1} s", data.bytes() >> 20, start.elapsed().as_secs_f64());
     Ok(())
 }
 
 /// Partitions the keys among concurrent clients. Each calls `write` with an address and its key
 /// numbers.
-pub(super) fn fill_by(
+pub(super) fn fill_with(
     addresses: &[SocketAddr],
-    data: Data,
-    write: fn(SocketAddr, Data, &[u64]) -> Result<()>,
+    data: Dataset,
+    write: fn(SocketAddr, Dataset, &[u64]) -> Result<()>,
 ) -> Result<()> {
     let writers: Vec<_> = (0..CLIENTS)
         .map(|client| {
             let address = addresses[client as usize % addresses.len()];
-            let own: Vec<u64> = (client..data.keys).step_by(CLIENTS as usize).collect();
-            std::thread::spawn(move || write(address, data, &own))
+            let numbers: Vec<u64> = (client..data.keys).step_by(CLIENTS as usize).collect();
+            std::thread::spawn(move || write(address, data, &numbers))
         })
         .collect();
     for writer in writers {
@@ -63,9 +63,9 @@ pub(super) fn fill_by(
     Ok(())
 }
 
-fn write(address: SocketAddr, data: Data, own: &[u64]) -> Result<()> {
+fn write(address: SocketAddr, data: Dataset, numbers: &[u64]) -> Result<()> {
     let mut connection = Client::connect(address)?;
-    for batch in own.chunks(BATCH as usize) {
+    for batch in numbers.chunks(BATCH as usize) {
         for &number in batch {
             let (key, value) = (key(number), value(number, data.value_bytes));
             connection.queue(&[b"SET", key.as_bytes(), &value]);
@@ -73,7 +73,7 @@ fn write(address: SocketAddr, data: Data, own: &[u64]) -> Result<()> {
         connection.flush()?;
         for number in batch {
             let reply = connection.read_reply()?;
-            ensure!(reply.is_ok(), "SET of key {number} answered {reply:?}");
+            ensure!(reply.is_ok(), "SET of key {number} returned {reply:?}");
         }
     }
     Ok(())

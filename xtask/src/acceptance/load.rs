@@ -23,20 +23,20 @@ pub const CLIENTS: usize = 16;
 const NUMBERS_PER_KEY: u64 = 500;
 
 /// Delay between connection attempts.
-const RECONNECT: Duration = Duration::from_millis(20);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 
 /// A client request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
-    CountOwn,
-    CountAll,
+    IncrPrivate,
+    IncrShared,
     /// Appends this number to the client's log.
     Append(u64),
 }
 
 /// The outcome of an operation.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Answer {
+pub enum Outcome {
     /// Success, with the server's integer reply.
     Acknowledged(i64),
     /// An error or a broken connection. The write may or may not have been applied.
@@ -47,9 +47,9 @@ pub enum Answer {
 #[derive(Clone, Debug)]
 pub struct Event {
     pub operation: Operation,
-    pub called: Instant,
-    pub answered: Instant,
-    pub answer: Answer,
+    pub invoked_at: Instant,
+    pub completed_at: Instant,
+    pub outcome: Outcome,
 }
 
 /// The operations of one client.
@@ -80,7 +80,7 @@ impl Load {
             let (address, stop) = (nodes[node], Arc::clone(&stop));
             std::thread::spawn(move || {
                 let mut worker =
-                    Worker { client, address, connection: None, counted: 0, appended: 0 };
+                    Worker { client, address, connection: None, executed: 0, appended: 0 };
                 let mut events = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
                     events.extend(worker.step());
@@ -96,7 +96,7 @@ impl Load {
     pub fn stop(mut self) -> Result<History> {
         self.stop.store(true, Ordering::Relaxed);
         let join = |client: JoinHandle<ClientHistory>| {
-            client.join().map_err(|_| anyhow::anyhow!("a client of the load panicked"))
+            client.join().map_err(|_| anyhow::anyhow!("a workload client panicked"))
         };
         Ok(History { clients: self.clients.drain(..).map(join).collect::<Result<_>>()? })
     }
@@ -112,7 +112,7 @@ struct Worker {
     client: usize,
     address: SocketAddr,
     connection: Option<Client>,
-    counted: u64,
+    executed: u64,
     appended: u64,
 }
 
@@ -123,47 +123,47 @@ impl Worker {
             // No request is in flight, so a failure here has no unknown outcome.
             match Client::connect(self.address) {
                 Ok(connection) => self.connection = Some(connection),
-                Err(_) => wait::let_pass(RECONNECT),
+                Err(_) => wait::sleep(RECONNECT_BACKOFF),
             }
             return None;
         };
-        let operation = match self.counted % 3 {
-            0 => Operation::CountOwn,
-            1 => Operation::CountAll,
+        let operation = match self.executed % 3 {
+            0 => Operation::IncrPrivate,
+            1 => Operation::IncrShared,
             _ => Operation::Append(self.appended),
         };
-        let called = Instant::now();
-        let said = match operation {
-            Operation::CountOwn => connection.call(&["INCR", &own_counter(self.client)]),
-            Operation::CountAll => connection.call(&["INCR", COUNTER_OF_ALL]),
+        let invoked_at = Instant::now();
+        let reply = match operation {
+            Operation::IncrPrivate => connection.call(&["INCR", &private_counter(self.client)]),
+            Operation::IncrShared => connection.call(&["INCR", SHARED_COUNTER]),
             Operation::Append(number) => {
                 let (key, text) = (log_key(self.client, number), format!("{number} "));
                 connection.call(&["APPEND", &key, &text])
             }
         };
-        let answer = match said {
-            Ok(Reply::Integer(number)) => Answer::Acknowledged(number),
-            Ok(other) => Answer::Unknown(format!("{other:?}")),
+        let outcome = match reply {
+            Ok(Reply::Integer(number)) => Outcome::Acknowledged(number),
+            Ok(other) => Outcome::Unknown(format!("{other:?}")),
             Err(error) => {
                 self.connection = None;
-                Answer::Unknown(error.to_string())
+                Outcome::Unknown(error.to_string())
             }
         };
-        self.counted += 1;
+        self.executed += 1;
         self.appended += u64::from(matches!(operation, Operation::Append(_)));
-        Some(Event { operation, called, answered: Instant::now(), answer })
+        Some(Event { operation, invoked_at, completed_at: Instant::now(), outcome })
     }
 }
 
 /// Returns the workload's initial keys.
 pub fn keys() -> Vec<String> {
-    let own = (0..CLIENTS).flat_map(|client| [own_counter(client), log_key(client, 0)]);
-    own.chain([COUNTER_OF_ALL.to_string()]).collect()
+    let own = (0..CLIENTS).flat_map(|client| [private_counter(client), log_key(client, 0)]);
+    own.chain([SHARED_COUNTER.to_string()]).collect()
 }
 
-const COUNTER_OF_ALL: &str = "count:all";
+const SHARED_COUNTER: &str = "count:all";
 
-fn own_counter(client: usize) -> String {
+fn private_counter(client: usize) -> String {
     format!("count:{client}")
 }
 
@@ -173,26 +173,26 @@ fn log_key(client: usize, number: u64) -> String {
 
 /// An interval during which a node was killed or stopped, and its clients may see errors.
 #[derive(Clone, Copy, Debug)]
-pub struct Disturbance {
+pub struct Outage {
     pub node: usize,
     pub from: Instant,
     pub to: Instant,
 }
 
-impl Disturbance {
+impl Outage {
     fn covers(&self, node: usize, event: &Event) -> bool {
-        self.node == node && event.called <= self.to && event.answered >= self.from
+        self.node == node && event.invoked_at <= self.to && event.completed_at >= self.from
     }
 }
 
 impl History {
     /// Returns the errors seen by clients of undisturbed nodes.
-    pub fn errors_at_live_nodes(&self, disturbances: &[Disturbance]) -> Vec<String> {
+    pub fn errors_at_live_nodes(&self, outages: &[Outage]) -> Vec<String> {
         let mut found = Vec::new();
         for history in &self.clients {
             for event in &history.events {
-                let Answer::Unknown(text) = &event.answer else { continue };
-                if !disturbances.iter().any(|time| time.covers(history.node, event)) {
+                let Outcome::Unknown(text) = &event.outcome else { continue };
+                if !outages.iter().any(|time| time.covers(history.node, event)) {
                     found.push(format!(
                         "client {} at node {}: {text}",
                         history.client,
@@ -206,13 +206,13 @@ impl History {
 
     /// Returns the longest gap between successes around a fault, for clients of the other nodes:
     /// across all of them, and for the worst single client.
-    pub fn gap(&self, disturbance: &Disturbance) -> (Duration, Duration) {
-        let live = self.clients.iter().filter(|history| history.node != disturbance.node);
+    pub fn gap(&self, outage: &Outage) -> (Duration, Duration) {
+        let live = self.clients.iter().filter(|history| history.node != outage.node);
         let successes: Vec<Vec<Instant>> = live.map(|history| successes(&history.events)).collect();
-        let longest = successes.iter().map(|times| longest_gap(times, disturbance)).max();
-        let mut together: Vec<Instant> = successes.concat();
-        together.sort();
-        (longest_gap(&together, disturbance), longest.unwrap_or_default())
+        let longest = successes.iter().map(|times| longest_gap(times, outage)).max();
+        let mut merged: Vec<Instant> = successes.concat();
+        merged.sort();
+        (longest_gap(&merged, outage), longest.unwrap_or_default())
     }
 
     pub fn acknowledged(&self) -> usize {
@@ -232,22 +232,19 @@ impl History {
 }
 
 fn successes(events: &[Event]) -> Vec<Instant> {
-    let acknowledged = |event: &&Event| matches!(event.answer, Answer::Acknowledged(_));
-    events.iter().filter(acknowledged).map(|event| event.answered).collect()
+    let acknowledged = |event: &&Event| matches!(event.outcome, Outcome::Acknowledged(_));
+    events.iter().filter(acknowledged).map(|event| event.completed_at).collect()
 }
 
 /// Returns the longest interval between consecutive `times` that overlaps the fault. If nothing
 /// succeeded afterwards, the interval extends to the fault's end.
-fn longest_gap(times: &[Instant], disturbance: &Disturbance) -> Duration {
+fn longest_gap(times: &[Instant], outage: &Outage) -> Duration {
     let neighbours = times.windows(2).map(|pair| (pair[0], pair[1]));
-    let last = times.last().map(|last| (*last, disturbance.to.max(*last)));
-    let touching = neighbours
+    let last = times.last().map(|last| (*last, outage.to.max(*last)));
+    let overlapping = neighbours
         .chain(last)
-        .filter(|(earlier, later)| *later >= disturbance.from && *earlier <= disturbance.to);
-    touching
-        .map(|(earlier, later)| later - earlier)
-        .max()
-        .unwrap_or(disturbance.to - disturbance.from)
+        .filter(|(earlier, later)| *later >= outage.from && *earlier <= outage.to);
+    overlapping.map(|(earlier, later)| later - earlier).max().unwrap_or(outage.to - outage.from)
 }
 
 #[cfg(test)]
@@ -258,48 +255,52 @@ mod tests {
         start + Duration::from_millis(milliseconds)
     }
 
-    fn history(start: Instant, node: usize, answered: &[(u64, bool)]) -> ClientHistory {
+    fn history(start: Instant, node: usize, completed_at: &[(u64, bool)]) -> ClientHistory {
         let event = |(time, success): &(u64, bool)| Event {
-            operation: Operation::CountAll,
-            called: at(start, *time),
-            answered: at(start, *time),
-            answer: if *success { Answer::Acknowledged(1) } else { Answer::Unknown("no".into()) },
+            operation: Operation::IncrShared,
+            invoked_at: at(start, *time),
+            completed_at: at(start, *time),
+            outcome: if *success {
+                Outcome::Acknowledged(1)
+            } else {
+                Outcome::Unknown("no".into())
+            },
         };
-        ClientHistory { client: node, node, events: answered.iter().map(event).collect() }
+        ClientHistory { client: node, node, events: completed_at.iter().map(event).collect() }
     }
 
     #[test]
-    fn gaps_are_those_of_live_nodes_around_the_disturbance() {
+    fn gap_excludes_clients_of_failed_node() {
         let start = Instant::now();
         let clients = vec![
             history(start, 0, &[(0, true), (100, true), (500, true), (510, true)]),
             history(start, 1, &[(0, true), (120, true), (400, true), (2000, true)]),
             history(start, 2, &[(0, true), (5000, true)]),
         ];
-        let disturbance = Disturbance { node: 2, from: at(start, 110), to: at(start, 450) };
-        let (together, one) = History { clients }.gap(&disturbance);
-        assert_eq!(together, Duration::from_millis(280));
-        assert_eq!(one, Duration::from_millis(1600));
+        let outage = Outage { node: 2, from: at(start, 110), to: at(start, 450) };
+        let (merged, worst) = History { clients }.gap(&outage);
+        assert_eq!(merged, Duration::from_millis(280));
+        assert_eq!(worst, Duration::from_millis(1600));
     }
 
     #[test]
-    fn a_load_that_never_recovers_has_a_gap_to_the_end() {
+    fn gap_without_recovery_lasts_until_outage_ends() {
         let start = Instant::now();
         let clients = vec![history(start, 0, &[(0, true), (10, true)])];
-        let disturbance = Disturbance { node: 2, from: at(start, 5), to: at(start, 900) };
-        assert_eq!(History { clients }.gap(&disturbance).0, Duration::from_millis(890));
+        let outage = Outage { node: 2, from: at(start, 5), to: at(start, 900) };
+        assert_eq!(History { clients }.gap(&outage).0, Duration::from_millis(890));
     }
 
     #[test]
-    fn errors_count_unless_the_own_node_was_disturbed() {
+    fn ignores_errors_during_own_outage() {
         let start = Instant::now();
         let clients = vec![
             history(start, 0, &[(100, false)]),
             history(start, 1, &[(100, false), (900, false)]),
         ];
-        let disturbance = Disturbance { node: 1, from: at(start, 50), to: at(start, 200) };
+        let outage = Outage { node: 1, from: at(start, 50), to: at(start, 200) };
         let history = History { clients };
-        assert_eq!(history.errors_at_live_nodes(&[disturbance]).len(), 2);
+        assert_eq!(history.errors_at_live_nodes(&[outage]).len(), 2);
         assert_eq!((history.acknowledged(), history.unknown()), (0, 3));
     }
 }

@@ -20,7 +20,7 @@ pub struct Machine {
 
 impl Machine {
     /// Describes this machine and the filesystem that holds `directory`.
-    pub fn here(directory: &Path) -> Result<Machine> {
+    pub fn detect(directory: &Path) -> Result<Machine> {
         let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let memory = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
@@ -72,7 +72,7 @@ pub fn date() -> Result<String> {
 
 /// Returns the checked-out commit, with `-dirty` appended if the tree is modified.
 pub fn commit(root: &Path) -> Result<String> {
-    let git = |arguments: &[&str]| Program::new("git").args(arguments).in_directory(root).output();
+    let git = |arguments: &[&str]| Program::new("git").args(arguments).current_dir(root).output();
     let commit = git(&["rev-parse", "--short=12", "HEAD"])?;
     // Ignore results and docs, which change with every run and do not affect measurements.
     let changed = git(&["status", "--porcelain", "--", ".", ":!bench/results", ":!docs"])?;
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_nearest_mount_counts() {
+    fn picks_innermost_mount() {
         let mounts = "a / ext4 rw 0 0\nb /tmp tmpfs rw 0 0\nc /tmp/deep xfs rw 0 0\n";
         assert_eq!(filesystem(mounts, "/tmp/deep/x"), "xfs");
         assert_eq!(filesystem(mounts, "/tmp/deeper"), "tmpfs");
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_rounded() {
+    fn rounds_memory_to_gib() {
         assert_eq!(gibibytes("25165824 kB"), 24);
         assert_eq!(field("MemTotal:  25165824 kB\nMemFree: 1 kB", "MemTotal"), Some("25165824 kB"));
     }

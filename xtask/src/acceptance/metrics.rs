@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::acceptance::cluster::Cluster;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A cumulative histogram summed over nodes, keyed by upper bound in microseconds.
 #[derive(Default, Debug)]
@@ -19,7 +19,7 @@ const UNBOUNDED: u64 = u64::MAX;
 
 impl Histogram {
     /// Scrapes `kontiki_NAME_seconds` from all nodes.
-    pub fn of(cluster: &Cluster, name: &str) -> Result<Histogram> {
+    pub fn fetch(cluster: &Cluster, name: &str) -> Result<Histogram> {
         let mut all = Histogram::default();
         for node in cluster.nodes() {
             let page = page(node.http).with_context(|| format!("metrics of node {}", node.id))?;
@@ -45,10 +45,10 @@ impl Histogram {
 
     /// Returns the observations made since `before`.
     pub fn since(&self, before: &Histogram) -> Histogram {
-        let less = |(bound, count): (&u64, &u64)| {
+        let subtract = |(bound, count): (&u64, &u64)| {
             (*bound, count - before.0.get(bound).copied().unwrap_or_default())
         };
-        Histogram(self.0.iter().map(less).collect())
+        Histogram(self.0.iter().map(subtract).collect())
     }
 
     pub fn count(&self) -> u64 {
@@ -57,14 +57,14 @@ impl Histogram {
 
     /// Returns the upper bound in milliseconds of the bucket that holds quantile `share`, or `None`
     /// for `+Inf`.
-    pub fn within_ms(&self, share: f64) -> Option<f64> {
-        let wanted = (self.count() as f64 * share).ceil() as u64;
-        let found = self.0.iter().find(|(_, count)| **count >= wanted)?;
+    pub fn quantile_ms(&self, quantile: f64) -> Option<f64> {
+        let rank = (self.count() as f64 * quantile).ceil() as u64;
+        let found = self.0.iter().find(|(_, count)| **count >= rank)?;
         (*found.0 != UNBOUNDED).then_some(*found.0 as f64 / 1e3)
     }
 
     /// Formats the non-empty buckets as `bound in ms: observations`.
-    pub fn shown(&self) -> String {
+    pub fn format_buckets(&self) -> String {
         let mut before = 0;
         let mut words = Vec::new();
         for (bound, count) in &self.0 {
@@ -82,23 +82,23 @@ impl Histogram {
 }
 
 /// One scrape of a node's metrics. Labels are part of a metric's name.
-pub struct Counters(BTreeMap<String, f64>);
+pub struct Scrape(BTreeMap<String, f64>);
 
-impl Counters {
+impl Scrape {
     /// Scrapes the node at index `node`.
-    pub fn of(cluster: &Cluster, node: usize) -> Result<Counters> {
+    pub fn fetch(cluster: &Cluster, node: usize) -> Result<Scrape> {
         let node = &cluster.nodes()[node];
         let page = page(node.http).with_context(|| format!("metrics of node {}", node.id))?;
-        Ok(Counters::read(&page))
+        Ok(Scrape::read(&page))
     }
 
-    fn read(page: &str) -> Counters {
+    fn read(page: &str) -> Scrape {
         let pairs = page.lines().filter_map(|line| {
             let (name, value) = line.split_once(' ')?;
             let name = name.strip_prefix("kontiki_").unwrap_or(name);
             Some((name.to_owned(), value.trim().parse().ok()?))
         });
-        Counters(pairs.collect())
+        Scrape(pairs.collect())
     }
 
     /// Returns a metric by its name without the `kontiki_` prefix, or 0 if it is absent.
@@ -108,16 +108,16 @@ impl Counters {
 }
 
 /// Returns the maximum of the gauge `kontiki_NAME` over all nodes and labels, or 0 if it is absent.
-pub fn largest_gauge(cluster: &Cluster, name: &str) -> Result<u64> {
+pub fn max_gauge(cluster: &Cluster, name: &str) -> Result<u64> {
     let mut largest = 0;
     for node in cluster.nodes() {
         let page = page(node.http).with_context(|| format!("metrics of node {}", node.id))?;
-        largest = largest.max(largest_in(&page, name));
+        largest = largest.max(max_gauge_in(&page, name));
     }
     Ok(largest)
 }
 
-fn largest_in(page: &str, name: &str) -> u64 {
+fn max_gauge_in(page: &str, name: &str) -> u64 {
     let head = format!("kontiki_{name}{{");
     let found = page.lines().filter(|line| line.starts_with(&head));
     let values = found.filter_map(|line| line.rsplit_once(' ')?.1.parse().ok());
@@ -125,12 +125,12 @@ fn largest_in(page: &str, name: &str) -> u64 {
 }
 
 fn page(address: SocketAddr) -> Result<String> {
-    Ok(http::get(address, "/metrics", PATIENCE)?.body)
+    Ok(http::get(address, "/metrics", TIMEOUT)?.body)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Counters, Histogram, largest_in};
+    use super::{Histogram, Scrape, max_gauge_in};
 
     const PAGE: &str = "kontiki_move_freeze_seconds_bucket{le=\"0.01\"} 3\n\
                         kontiki_move_freeze_seconds_bucket{le=\"0.05\"} 9\n\
@@ -138,8 +138,8 @@ mod tests {
                         kontiki_other_seconds_bucket{le=\"0.01\"} 77\n";
 
     #[test]
-    fn counters_are_read() {
-        let counters = Counters::read(
+    fn parses_samples() {
+        let counters = Scrape::read(
             "# HELP kontiki_frames_sent Frames\nkontiki_frames_sent_total 12\n\
              kontiki_raft_term{group=\"1\"} 3\nprocess_cpu_seconds_total 1.5\n",
         );
@@ -149,22 +149,22 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_gauge_is_found_whatever_its_labels() {
+    fn max_gauge_spans_labels() {
         let page = "kontiki_sent_bytes{id=\"1\"} 7\nkontiki_sent_bytes{id=\"2\"} 30\n\
                     kontiki_sent_bytes_more{id=\"1\"} 99\n";
-        assert_eq!(largest_in(page, "sent_bytes"), 30);
-        assert_eq!(largest_in(page, "other"), 0);
+        assert_eq!(max_gauge_in(page, "sent_bytes"), 30);
+        assert_eq!(max_gauge_in(page, "other"), 0);
     }
 
     #[test]
-    fn shares_are_read_from_buckets() {
+    fn computes_quantiles_from_buckets() {
         let mut histogram = Histogram::default();
         histogram.add(PAGE, "move_freeze").expect("well-formed");
         assert_eq!(histogram.count(), 10);
-        assert_eq!(histogram.within_ms(0.3), Some(10.0));
-        assert_eq!(histogram.within_ms(0.9), Some(50.0));
-        assert_eq!(histogram.within_ms(0.99), None);
-        assert_eq!(histogram.shown(), "10: 3, 50: 6, more: 1");
+        assert_eq!(histogram.quantile_ms(0.3), Some(10.0));
+        assert_eq!(histogram.quantile_ms(0.9), Some(50.0));
+        assert_eq!(histogram.quantile_ms(0.99), None);
+        assert_eq!(histogram.format_buckets(), "10: 3, 50: 6, more: 1");
         assert_eq!(histogram.since(&histogram).count(), 0);
     }
 }

@@ -31,7 +31,7 @@ use crate::program::{self, Program};
 use report::{Entry, Outcome, Report};
 
 /// An item's measurements, by name.
-type Figures = Map<String, Value>;
+type Measurements = Map<String, Value>;
 
 /// A named group of related items.
 struct Suite {
@@ -59,8 +59,8 @@ struct Item {
     name: &'static str,
     title: &'static str,
     /// The timeout, after which the item fails and its processes are killed.
-    limit: Duration,
-    run: fn(&Context) -> Result<Figures>,
+    timeout: Duration,
+    run: fn(&Context) -> Result<Measurements>,
 }
 
 const fn minutes(count: u64) -> Duration {
@@ -80,7 +80,7 @@ struct Context {
 
 impl Context {
     /// Selects `full` or `small` according to the run mode.
-    fn amount<T>(&self, full: T, small: T) -> T {
+    fn scaled<T>(&self, full: T, small: T) -> T {
         if self.small { small } else { full }
     }
 }
@@ -98,7 +98,7 @@ impl fmt::Display for Skip {
 impl std::error::Error for Skip {}
 
 /// Skips the item unless these programs are installed.
-fn needs(programs: &[&str]) -> Result<()> {
+fn require_programs(programs: &[&str]) -> Result<()> {
     let missing: Vec<&str> =
         programs.iter().copied().filter(|name| !program::is_installed(name)).collect();
     if missing.is_empty() {
@@ -124,46 +124,46 @@ fn fill_with_noise(value: &mut Vec<u8>, length: usize, seed: u64) {
 
 /// Runs `cargo xtask acceptance SUITE [--item ITEM]... [--small]`.
 pub fn run(root: &Path, arguments: &[String]) -> Result<bool> {
-    let wanted = Wanted::parse(arguments)?;
+    let options = Arguments::parse(arguments)?;
     let target = crate::target_directory(root);
-    let folder = target.join("acceptance");
-    std::fs::create_dir_all(&folder)?;
-    program::list_groups_in(folder.join("running"));
+    let dir = target.join("acceptance");
+    std::fs::create_dir_all(&dir)?;
+    program::mirror_groups_to(dir.join("running"));
     // A small run reuses the artifacts of `cargo test --workspace`.
-    let (build, built): (&[&str], _) = match wanted.small {
+    let (build, profile_dir): (&[&str], _) = match options.small {
         true => (&["test", "--workspace", "--no-run", "--quiet"], "debug"),
         false => (&["build", "--release"], "release"),
     };
-    if !Program::new("cargo").args(build).args(["--locked"]).in_directory(root).passes()? {
+    if !Program::new("cargo").args(build).args(["--locked"]).current_dir(root).succeeds()? {
         bail!("the binary does not build");
     }
-    let file = match wanted.small {
-        true => folder.join(format!("{}-small.json", wanted.suite.name)),
-        false => root.join(format!("bench/results/{}.json", wanted.suite.name)),
+    let file = match options.small {
+        true => dir.join(format!("{}-small.json", options.suite.name)),
+        false => root.join(format!("bench/results/{}.json", options.suite.name)),
     };
-    let order = wanted.suite.items.iter().map(|item| item.name).collect();
-    let mut report = Report::open(root, &file, wanted.suite.name, order, wanted.small)?;
-    let mut well = true;
-    for item in &wanted.items {
+    let order = options.suite.items.iter().map(|item| item.name).collect();
+    let mut report = Report::open(root, &file, options.suite.name, order, options.small)?;
+    let mut all_passed = true;
+    for item in &options.items {
         let context = Context {
             root: root.to_path_buf(),
-            binary: target.join(built).join("kontiki"),
-            scratch: folder.join(format!("item-{}", item.name)),
-            small: wanted.small,
+            binary: target.join(profile_dir).join("kontiki"),
+            scratch: dir.join(format!("item-{}", item.name)),
+            small: options.small,
         };
         println!("acceptance: {} {}", item.name, item.title);
-        let entry = try_item(item, context, &report)?;
+        let entry = run_item(item, context, &report)?;
         println!("{entry}");
-        well &= entry.outcome != Outcome::Failed;
-        report.put(entry);
+        all_passed &= entry.outcome != Outcome::Failed;
+        report.upsert(entry);
         report.write(&file)?;
     }
     println!("acceptance: {}", file.display());
-    Ok(well)
+    Ok(all_passed)
 }
 
 /// Runs an item on its own thread, which is abandoned on timeout.
-fn try_item(item: &Item, context: Context, report: &Report) -> Result<Entry> {
+fn run_item(item: &Item, context: Context, report: &Report) -> Result<Entry> {
     let scratch = context.scratch.clone();
     if scratch.exists() {
         std::fs::remove_dir_all(&scratch).with_context(|| scratch.display().to_string())?;
@@ -171,23 +171,23 @@ fn try_item(item: &Item, context: Context, report: &Report) -> Result<Entry> {
     std::fs::create_dir_all(&scratch)?;
     let started = Instant::now();
     let (sender, receiver) = channel();
-    let work = item.run;
-    std::thread::spawn(move || sender.send(work(&context)));
-    let result = match receiver.recv_timeout(item.limit) {
+    let run_fn = item.run;
+    std::thread::spawn(move || sender.send(run_fn(&context)));
+    let result = match receiver.recv_timeout(item.timeout) {
         Ok(result) => result,
         Err(RecvTimeoutError::Timeout) => {
-            program::end_all_groups();
-            Err(anyhow!("took longer than {} s", item.limit.as_secs()))
+            program::terminate_all_groups();
+            Err(anyhow!("took longer than {} s", item.timeout.as_secs()))
         }
-        Err(RecvTimeoutError::Disconnected) => Err(anyhow!("panicked, see above")),
+        Err(RecvTimeoutError::Disconnected) => Err(anyhow!("the item panicked; see above")),
     };
-    let (outcome, figures, reason) = match result {
-        Ok(figures) => (Outcome::Passed, figures, None),
+    let (outcome, measurements, reason) = match result {
+        Ok(measurements) => (Outcome::Passed, measurements, None),
         Err(error) => match error.downcast_ref::<Skip>() {
             Some(skip) if std::env::var_os("CI").is_none() => {
-                (Outcome::Skipped, Figures::new(), Some(skip.to_string()))
+                (Outcome::Skipped, Measurements::new(), Some(skip.to_string()))
             }
-            _ => (Outcome::Failed, Figures::new(), Some(format!("{error:#}"))),
+            _ => (Outcome::Failed, Measurements::new(), Some(format!("{error:#}"))),
         },
     };
     // Keep a failed item's files for debugging.
@@ -202,27 +202,27 @@ fn try_item(item: &Item, context: Context, report: &Report) -> Result<Entry> {
         commit: report.commit().to_string(),
         date: machine::date()?,
         machine: report.machine().clone(),
-        figures,
+        measurements,
         reason,
     })
 }
 
 /// The parsed command line.
-struct Wanted {
+struct Arguments {
     suite: &'static Suite,
     items: Vec<&'static Item>,
     small: bool,
 }
 
-impl Wanted {
-    fn parse(arguments: &[String]) -> Result<Wanted> {
+impl Arguments {
+    fn parse(arguments: &[String]) -> Result<Arguments> {
         let known = || suites().collect::<Vec<_>>().join(", ");
-        let Some((said, rest)) = arguments.split_first() else {
+        let Some((suite_argument, rest)) = arguments.split_first() else {
             bail!("which suite?\nhint: there are {}", known());
         };
-        let named = aliases::suite(said);
+        let named = aliases::suite(suite_argument);
         let Some(suite) = SUITES.iter().find(|suite| suite.name == named) else {
-            bail!("no acceptance run `{said}`\nhint: there are {}", known());
+            bail!("unknown suite `{suite_argument}`\nhint: there are {}", known());
         };
         let mut names = Vec::new();
         let mut small = false;
@@ -237,23 +237,23 @@ impl Wanted {
                 _ => bail!("unknown argument `{argument}`\nhint: --item ITEM or --small"),
             }
         }
-        Ok(Wanted { suite, items: choose(suite, &names)?, small })
+        Ok(Arguments { suite, items: select_items(suite, &names)?, small })
     }
 }
 
 /// Returns the named items, or all items if `names` is empty.
-fn choose(suite: &'static Suite, names: &[String]) -> Result<Vec<&'static Item>> {
-    let mut wanted: Vec<&str> = Vec::new();
+fn select_items(suite: &'static Suite, names: &[String]) -> Result<Vec<&'static Item>> {
+    let mut selected: Vec<&str> = Vec::new();
     for name in names {
         let by_number = aliases::items(suite.name, name);
         if by_number.is_empty() && suite.items.iter().all(|item| item.name != name) {
             let known: Vec<&str> = suite.items.iter().map(|item| item.name).collect();
             bail!("no item `{name}`\nhint: the items are {}", known.join(", "));
         }
-        wanted.push(name);
-        wanted.extend(by_number);
+        selected.push(name);
+        selected.extend(by_number);
     }
-    let is_wanted = |item: &&Item| names.is_empty() || wanted.contains(&item.name);
+    let is_wanted = |item: &&Item| names.is_empty() || selected.contains(&item.name);
     Ok(suite.items.iter().filter(is_wanted).collect())
 }
 
@@ -261,12 +261,12 @@ fn choose(suite: &'static Suite, names: &[String]) -> Result<Vec<&'static Item>>
 mod tests {
     use super::*;
 
-    fn parse(words: &[&str]) -> Result<Wanted> {
-        Wanted::parse(&words.iter().map(|word| word.to_string()).collect::<Vec<_>>())
+    fn parse(words: &[&str]) -> Result<Arguments> {
+        Arguments::parse(&words.iter().map(|word| word.to_string()).collect::<Vec<_>>())
     }
 
     #[test]
-    fn items_are_chosen_by_name() {
+    fn selects_items_by_name() {
         let names = |words: &[&str]| -> Vec<&str> {
             parse(words).expect("known").items.iter().map(|item| item.name).collect()
         };
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_items_and_suites_are_refused() {
+    fn rejects_unknown_items_and_suites() {
         assert!(parse(&["failover", "--item", "99"]).is_err());
         assert!(parse(&["99"]).is_err());
         assert!(parse(&["failover", "--big"]).is_err());

@@ -29,8 +29,8 @@ pub struct Entry {
     pub date: String,
     #[serde(default)]
     pub machine: Machine,
-    #[serde(default)]
-    pub figures: Map<String, Value>,
+    #[serde(default, rename = "figures")]
+    pub measurements: Map<String, Value>,
     /// The reason for a failure or skip.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
@@ -47,7 +47,7 @@ impl fmt::Display for Entry {
         if let Some(reason) = &self.reason {
             write!(f, ": {reason}")?;
         }
-        for (name, value) in &self.figures {
+        for (name, value) in &self.measurements {
             write!(f, "\n  {name}: {value}")?;
         }
         Ok(())
@@ -77,15 +77,15 @@ impl Report {
         order: Vec<&'static str>,
         small: bool,
     ) -> Result<Report> {
-        let earlier = std::fs::read_to_string(file).ok();
-        let earlier = earlier.and_then(|text| serde_json::from_str::<Report>(&text).ok());
+        let previous = std::fs::read_to_string(file).ok();
+        let previous = previous.and_then(|text| serde_json::from_str::<Report>(&text).ok());
         Ok(Report {
             suite: suite.to_string(),
             small,
             commit: machine::commit(root)?,
             date: machine::date()?,
-            machine: Machine::here(&crate::target_directory(root))?,
-            items: earlier.map(|report| report.items).unwrap_or_default(),
+            machine: Machine::detect(&crate::target_directory(root))?,
+            items: previous.map(|report| report.items).unwrap_or_default(),
             order,
         })
     }
@@ -99,14 +99,14 @@ impl Report {
     }
 
     /// Inserts or replaces an entry, preserving suite order.
-    pub fn put(&mut self, entry: Entry) {
+    pub fn upsert(&mut self, entry: Entry) {
         self.items.retain(|item| item.item != entry.item);
         self.items.push(entry);
         self.items.sort_by_key(|item| self.order.iter().position(|name| *name == item.item));
     }
 
     pub fn write(&self, file: &Path) -> Result<()> {
-        let parent = file.parent().context("a report has a folder")?;
+        let parent = file.parent().context("the report has a parent directory")?;
         std::fs::create_dir_all(parent)?;
         let text = serde_json::to_string_pretty(self)? + "\n";
         std::fs::write(file, text).with_context(|| format!("cannot write {}", file.display()))

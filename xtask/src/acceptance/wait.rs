@@ -16,6 +16,6 @@ pub fn until<T>(
 }
 
 /// Sleeps for `time`. Use this for workload durations and pauses, never to wait for a condition.
-pub fn let_pass(time: Duration) {
+pub fn sleep(time: Duration) {
     std::thread::sleep(time);
 }

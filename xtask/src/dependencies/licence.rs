@@ -39,7 +39,7 @@ mod tests {
     use super::is_allowed;
 
     #[test]
-    fn one_allowed_choice_is_enough() {
+    fn accepts_any_allowed_alternative() {
         for expression in [
             "MIT",
             "MIT OR Apache-2.0",
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn what_binds_us_otherwise_is_not() {
+    fn rejects_disallowed_and_malformed_expressions() {
         for expression in [
             "GPL-3.0-only",
             "MIT AND GPL-2.0",

@@ -15,14 +15,14 @@ use super::{RELEASES, Release};
 use crate::program::Program;
 
 /// Enough for a clean build on a slow machine.
-const BUILD_LIMIT: Duration = Duration::from_secs(3600);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Returns whether all examples compile.
 pub(super) fn check(root: &Path, target: &Path) -> Result<bool> {
     let messages = Program::new("cargo")
         .args(["build", "--workspace", "--examples", "--message-format", "json-render-diagnostics"])
-        .in_directory(root)
-        .output_within(BUILD_LIMIT)?;
+        .current_dir(root)
+        .output_with_timeout(BUILD_TIMEOUT)?;
     let externs: Vec<String> =
         libraries(&messages).iter().map(|(name, path)| format!("--extern={name}={path}")).collect();
     let scratch = target.join("released/examples");
@@ -34,8 +34,8 @@ pub(super) fn check(root: &Path, target: &Path) -> Result<bool> {
                 .args([&scratch, &example])
                 .args([format!("-Ldependency={}", target.join("debug/deps").display())])
                 .args(&externs)
-                .in_directory(root)
-                .passes()?;
+                .current_dir(root)
+                .succeeds()?;
             let verdict = if compiles { "compiles" } else { "DOES NOT COMPILE" };
             println!("{}: {verdict}", example.strip_prefix(&scratch)?.display());
             all_compile &= compiles;
@@ -62,7 +62,7 @@ fn libraries(messages: &str) -> BTreeMap<String, String> {
 
 /// Writes the examples of a release below `scratch`, with its documented upgrades applied.
 fn unpack(root: &Path, release: &Release, scratch: &Path) -> Result<Vec<PathBuf>> {
-    let git = |arguments: &[&str]| Program::new("git").args(arguments).in_directory(root).output();
+    let git = |arguments: &[&str]| Program::new("git").args(arguments).current_dir(root).output();
     let files = git(&["ls-tree", "-r", "--name-only", release.commit, "crates"])?;
     let mut examples = Vec::new();
     for file in files.lines().filter(|file| file.contains("/examples/") && file.ends_with(".rs")) {

@@ -55,8 +55,8 @@ pub fn build(root: &Path) -> Result<bool> {
             let built = Program::new("cargo")
                 .args(["build", "--workspace", "--bin", "kontiki", "--target-dir"])
                 .args([&target])
-                .in_directory(&source)
-                .passes()?;
+                .current_dir(&source)
+                .succeeds()?;
             if !built {
                 bail!("the release {} does not build", release.commit);
             }
@@ -82,24 +82,22 @@ fn source(root: &Path, target: &Path, release: &Release) -> Result<PathBuf> {
         .args(["archive", "--output"])
         .args([&archive])
         .args([commit])
-        .in_directory(root)
+        .current_dir(root)
         .output()
-        .with_context(|| {
-            format!("the history has no commit {commit}: a clone with all of it does")
-        })?;
+        .with_context(|| format!("commit {commit} not found; use a clone with full history"))?;
     Program::new("tar")
         .args(["--extract", "--file"])
         .args([&archive])
-        .in_directory(&source)
+        .current_dir(&source)
         .output()?;
     fs::remove_file(&archive)?;
     (release.adapt)(&source)?;
-    edit(&source.join("Cargo.lock"), |text| renumbered(text, version))?;
+    edit(&source.join("Cargo.lock"), |text| set_own_version(text, version))?;
 
-    let today = fs::read_to_string(root.join("Cargo.toml"))?.parse()?;
-    let profile = profile(&today, &packages(&source)?)?;
+    let current = fs::read_to_string(root.join("Cargo.toml"))?.parse()?;
+    let profile = profile(&current, &packages(&source)?)?;
     let path = source.join("Cargo.toml");
-    let mut manifest: Table = renumbered(&fs::read_to_string(&path)?, version).parse()?;
+    let mut manifest: Table = set_own_version(&fs::read_to_string(&path)?, version).parse()?;
     manifest.insert("profile".to_owned(), Table::from_iter([("dev".to_owned(), profile)]).into());
     fs::write(path, manifest.to_string())?;
     Ok(source)
@@ -112,8 +110,8 @@ fn adapt_ea28346(source: &Path) -> Result<()> {
         text.replace(", features = [\"fs\"] }\nreqwest", " }\nreqwest")
     })?;
     edit(&source.join("crates/mapreduce/src/objects/mod.rs"), |text| {
-        let kept = text.lines().filter(|line| !line.contains("LocalFileSystem"));
-        kept.flat_map(|line| [line, "\n"]).collect()
+        let retained = text.lines().filter(|line| !line.contains("LocalFileSystem"));
+        retained.flat_map(|line| [line, "\n"]).collect()
     })?;
     // Match a feature that the current tests enable in a shared build dependency.
     edit(&source.join("crates/net/Cargo.toml"), |text| {
@@ -139,8 +137,8 @@ fn packages(source: &Path) -> Result<Vec<String>> {
 
 /// Returns the current dev profile with optimisation disabled for the release's own packages, which
 /// are never benchmarked.
-fn profile(today: &Table, packages: &[String]) -> Result<Value> {
-    let dev = today.get("profile").and_then(|profiles| profiles.get("dev")?.as_table());
+fn profile(current: &Table, packages: &[String]) -> Result<Value> {
+    let dev = current.get("profile").and_then(|profiles| profiles.get("dev")?.as_table());
     let mut dev = dev.context("Cargo.toml has no dev profile")?.clone();
     let overrides = dev.entry("package").or_insert(Table::new().into()).as_table_mut();
     let unoptimised: Table = "opt-level = 0\ncodegen-units = 16".parse()?;
@@ -150,7 +148,7 @@ fn profile(today: &Table, packages: &[String]) -> Result<Value> {
 }
 
 /// Sets the version of the project's own packages in a manifest or lock file.
-fn renumbered(text: &str, version: &str) -> String {
+fn set_own_version(text: &str, version: &str) -> String {
     let mut is_own = false;
     let lines = text.lines().map(|line| {
         let names_own = ["kontiki", "xtask"].iter().any(|name| {
@@ -168,27 +166,29 @@ fn renumbered(text: &str, version: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{profile, renumbered};
+    use super::{profile, set_own_version};
 
     #[test]
-    fn dependencies_get_todays_profile_and_own_packages_none_of_its_optimisation() {
-        let today =
+    fn profile_disables_optimisation_of_own_packages() {
+        let current =
             "[profile.dev]\nopt-level = \"s\"\n[profile.dev.package.lua-src]\ndebug = false";
-        let dev = profile(&today.parse().unwrap(), &["kontiki-kv".to_owned()]).unwrap();
+        let dev = profile(&current.parse().unwrap(), &["kontiki-kv".to_owned()]).unwrap();
         assert_eq!(dev["opt-level"].as_str(), Some("s"));
         assert_eq!(dev["package"]["lua-src"]["debug"].as_bool(), Some(false));
         assert_eq!(dev["package"]["kontiki-kv"]["opt-level"].as_integer(), Some(0));
     }
 
     #[test]
-    fn only_our_own_packages_get_another_version() {
+    fn renumbers_only_own_packages() {
         let manifest = "[workspace.package]\nversion = \"0.1.0\"\n\n[workspace.dependencies]\n\
                         kontiki-kv = { path = \"crates/kv\", version = \"0.1.0\" }\n\
                         other = \"0.1.0\"\n";
         let lock = "[[package]]\nname = \"kontiki-kv\"\nversion = \"0.1.0\"\n\n[[package]]\n\
                     name = \"other\"\nversion = \"0.1.0\"\n";
-        assert_eq!(renumbered(manifest, "0.0.0").matches("0.0.0").count(), 2);
-        assert_eq!(renumbered(lock, "0.0.0").matches("0.0.0").count(), 1);
-        assert!(renumbered(lock, "0.0.0").ends_with("name = \"other\"\nversion = \"0.1.0\"\n"));
+        assert_eq!(set_own_version(manifest, "0.0.0").matches("0.0.0").count(), 2);
+        assert_eq!(set_own_version(lock, "0.0.0").matches("0.0.0").count(), 1);
+        assert!(
+            set_own_version(lock, "0.0.0").ends_with("name = \"other\"\nversion = \"0.1.0\"\n")
+        );
     }
 }

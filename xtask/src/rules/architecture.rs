@@ -2,36 +2,36 @@
 
 /// A crate's position in the layering.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Floor {
+pub enum Layer {
     /// A layer. Within the workspace, the crate may depend only on lower layers.
     Number(u8),
     /// A tool. It may depend on every layer, and only the binary and other tools may depend on it.
-    Beside,
+    Tool,
 }
 
 /// A workspace crate.
-pub struct Place {
+pub struct CrateInfo {
     /// The directory under `crates/`. The package name adds the prefix `kontiki-`.
-    pub folder: &'static str,
-    pub floor: Floor,
+    pub dir: &'static str,
+    pub layer: Layer,
     /// Whether the crate is a sans-I/O core: no I/O, clocks, threads or ambient randomness.
     pub pure: bool,
 }
 
-const fn core(folder: &'static str, floor: u8) -> Place {
-    Place { folder, floor: Floor::Number(floor), pure: true }
+const fn core(dir: &'static str, layer: u8) -> CrateInfo {
+    CrateInfo { dir, layer: Layer::Number(layer), pure: true }
 }
 
-const fn driver(folder: &'static str, floor: u8) -> Place {
-    Place { folder, floor: Floor::Number(floor), pure: false }
+const fn driver(dir: &'static str, layer: u8) -> CrateInfo {
+    CrateInfo { dir, layer: Layer::Number(layer), pure: false }
 }
 
-const fn beside(folder: &'static str) -> Place {
-    Place { folder, floor: Floor::Beside, pure: false }
+const fn tool(dir: &'static str) -> CrateInfo {
+    CrateInfo { dir, layer: Layer::Tool, pure: false }
 }
 
 /// All crates: the layers from bottom to top, then the tools.
-pub const HOUSE: [Place; 24] = [
+pub const CRATES: [CrateInfo; 24] = [
     core("types", 0),
     core("raft", 1),
     core("values", 1),
@@ -51,11 +51,11 @@ pub const HOUSE: [Place; 24] = [
     driver("apply", 6),
     driver("node", 7),
     driver(BINARY, 8),
-    beside("sim"),
-    beside("bench"),
-    beside("raft-comparison"),
-    beside("protos"),
-    beside("testkit"),
+    tool("sim"),
+    tool("bench"),
+    tool("raft-comparison"),
+    tool("protos"),
+    tool("testkit"),
 ];
 
 /// The directory and name of the binary's package, the only one without a prefix.
@@ -67,16 +67,16 @@ pub const PURE_DEPENDENCIES: [&str; 7] =
     ["bytes", "thiserror", "crc", "crc32c", "libm", "sha1", "sha2"];
 
 /// Looks up a crate by its directory under `crates/`.
-pub fn place(folder: &str) -> Option<&'static Place> {
-    HOUSE.iter().find(|place| place.folder == folder)
+pub fn find_by_dir(dir: &str) -> Option<&'static CrateInfo> {
+    CRATES.iter().find(|info| info.dir == dir)
 }
 
 /// Looks up a crate by its package name.
-pub fn place_of_package(name: &str) -> Option<&'static Place> {
-    HOUSE.iter().find(|place| package_name(place.folder) == name)
+pub fn find_by_package(name: &str) -> Option<&'static CrateInfo> {
+    CRATES.iter().find(|info| package_name(info.dir) == name)
 }
 
 /// Returns the name of the package in `folder`.
-pub fn package_name(folder: &str) -> String {
-    if folder == BINARY { BINARY.to_string() } else { format!("kontiki-{folder}") }
+pub fn package_name(dir: &str) -> String {
+    if dir == BINARY { BINARY.to_string() } else { format!("kontiki-{dir}") }
 }

@@ -177,8 +177,8 @@ mod tests {
         let paths: Vec<_> = files.iter().map(|(path, _)| format!("crates/kv/src/{path}")).collect();
         let mut tree = vec![("crates/kv/Cargo.toml", "")];
         tree.extend(paths.iter().zip(files).map(|(path, (_, text))| (path.as_str(), *text)));
-        let findings = inspect(&Tree::of(&tree));
-        let cycles = findings.iter().map(|finding| finding.what.replace("import cycle: ", ""));
+        let findings = inspect(&Tree::from_files(&tree));
+        let cycles = findings.iter().map(|finding| finding.message.replace("import cycle: ", ""));
         assert_eq!(cycles.collect::<Vec<_>>(), expected);
     }
 

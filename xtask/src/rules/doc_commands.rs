@@ -56,16 +56,15 @@ const CARGO: [&str; 6] = ["build", "run", "test", "install", "xtask", "add"];
 
 const XTASK: [&str; 7] = ["check", "fix", "acceptance", "released", "tables", "deps", "help"];
 
-const HINT: &str =
-    "write it as the program understands it, or add it to xtask/src/rules/doc_commands.rs";
+const HINT: &str = "correct the command, or add it to xtask/src/rules/doc_commands.rs";
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let documents = DOCUMENTS.iter().filter_map(|path| Some((*path, tree.text(path)?)));
     let mut findings = Vec::new();
     for (path, text) in documents {
         for (line, command) in commands(text) {
-            if let Err(what) = understand(&command) {
-                findings.push(Finding::at(path, line, what, HINT));
+            if let Err(message) = check_command_line(&command) {
+                findings.push(Finding::at(path, line, message, HINT));
             }
         }
     }
@@ -107,7 +106,7 @@ fn commands(text: &str) -> Vec<(usize, String)> {
 }
 
 /// Checks that every program and subcommand in a command line (`a | b && c`) is known.
-fn understand(line: &str) -> Result<(), String> {
+fn check_command_line(line: &str) -> Result<(), String> {
     let line = line.split(" #").next().unwrap_or_default();
     for command in line.split("&&").flat_map(|part| part.split(['|', ';'])) {
         let words: Vec<&str> = command.split_whitespace().collect();
@@ -119,8 +118,8 @@ fn understand(line: &str) -> Result<(), String> {
             return Err(format!("an unknown program `{program}`"));
         }
         match program {
-            "cargo" => cargo(rest)?,
-            "kontiki" => kontiki(rest)?,
+            "cargo" => check_cargo(rest)?,
+            "kontiki" => check_kontiki(rest)?,
             _ => {}
         }
     }
@@ -134,33 +133,37 @@ fn is_assignment(word: &str) -> bool {
     })
 }
 
-fn cargo(rest: &[&str]) -> Result<(), String> {
-    let command = one_of(rest.first(), &CARGO, "cargo")?;
+fn check_cargo(rest: &[&str]) -> Result<(), String> {
+    let command = expect_one_of(rest.first(), &CARGO, "cargo")?;
     match command {
-        "xtask" => one_of(rest.get(1), &XTASK, "cargo xtask").map(drop),
+        "xtask" => expect_one_of(rest.get(1), &XTASK, "cargo xtask").map(drop),
         "run" => match rest.iter().position(|word| *word == "--") {
-            Some(at) if !rest.contains(&"--example") => kontiki(&rest[at + 1..]),
+            Some(at) if !rest.contains(&"--example") => check_kontiki(&rest[at + 1..]),
             _ => Ok(()),
         },
         _ => Ok(()),
     }
 }
 
-fn kontiki(rest: &[&str]) -> Result<(), String> {
+fn check_kontiki(rest: &[&str]) -> Result<(), String> {
     if matches!(rest.first(), Some(&"--help" | &"--version")) {
         return Ok(());
     }
-    match one_of(rest.first(), &KONTIKI, "kontiki")? {
-        "cluster" => one_of(rest.get(1), &CLUSTER, "kontiki cluster").map(drop),
+    match expect_one_of(rest.first(), &KONTIKI, "kontiki")? {
+        "cluster" => expect_one_of(rest.get(1), &CLUSTER, "kontiki cluster").map(drop),
         _ => Ok(()),
     }
 }
 
-fn one_of<'a>(word: Option<&&'a str>, known: &[&str], of: &str) -> Result<&'a str, String> {
+fn expect_one_of<'a>(
+    word: Option<&&'a str>,
+    known: &[&str],
+    parent: &str,
+) -> Result<&'a str, String> {
     match word {
         Some(word) if known.contains(word) => Ok(word),
-        Some(word) => Err(format!("`{of}` has no command `{word}`")),
-        None => Err(format!("`{of}` without a command")),
+        Some(word) => Err(format!("`{parent}` has no command `{word}`")),
+        None => Err(format!("`{parent}` without a command")),
     }
 }
 
@@ -168,14 +171,14 @@ fn one_of<'a>(word: Option<&&'a str>, known: &[&str], of: &str) -> Result<&'a st
 mod tests {
     use super::*;
 
-    fn check(block: &str, expect: &[&str]) {
-        let found = inspect(&Tree::of(&[("README.md", block)]));
-        let found: Vec<&str> = found.iter().map(|finding| finding.what.as_str()).collect();
-        assert_eq!(found, expect, "in {block}");
+    fn check(block: &str, expected: &[&str]) {
+        let found = inspect(&Tree::parent(&[("README.md", block)]));
+        let found: Vec<&str> = found.iter().map(|finding| finding.message.as_str()).collect();
+        assert_eq!(found, expected, "in {block}");
     }
 
     #[test]
-    fn known_commands_pass() {
+    fn accepts_known_commands() {
         check(
             "```console\n$ cargo run --release -- up --nodes 3\nready\n$ redis-cli -p 7001 GET k\n```",
             &[],
@@ -189,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_commands_are_found() {
+    fn reports_unknown_commands() {
         check("```sh\nmake install\n```", &["an unknown program `make`"]);
         check("```sh\ncargo xtask polish\n```", &["`cargo xtask` has no command `polish`"]);
         check(
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_this_tools_commands_is_true() {
+    fn xtask_command_list_is_current() {
         assert_eq!(XTASK, crate::COMMANDS);
     }
 }

@@ -19,18 +19,14 @@ fn inspect_with(tree: &Tree, exceptions: &[(&str, &str)]) -> Vec<Finding> {
     let excepted = |path: &str| exceptions.iter().any(|(file, _)| *file == path);
     let long = tree.rust().map(|(path, text)| (path, text.lines().count()));
     let long = long.filter(|(path, lines)| *lines > LINES_MAX && !excepted(path));
-    let hint = "split it by idea, or give a reason in xtask/src/rules/file_size.rs";
+    let hint = "split the file, or exempt it with a reason in xtask/src/rules/file_size.rs";
     let mut findings: Vec<Finding> =
         long.map(|(path, lines)| Finding::in_file(path, format!("{lines} lines"), hint)).collect();
-    let gone = exceptions
+    let stale = exceptions
         .iter()
         .filter(|(file, _)| tree.text(file).is_none_or(|text| text.lines().count() <= LINES_MAX));
-    findings.extend(gone.map(|(file, _)| {
-        Finding::in_file(
-            file,
-            "an exception that is not needed",
-            "take it out of xtask/src/rules/file_size.rs",
-        )
+    findings.extend(stale.map(|(file, _)| {
+        Finding::in_file(file, "a stale exemption", "remove it from xtask/src/rules/file_size.rs")
     }));
     findings
 }
@@ -40,16 +36,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_file_is_found_unless_there_is_a_reason() {
+    fn reports_long_file_unless_exempt() {
         let long = "// x\n".repeat(LINES_MAX + 1);
-        let tree = Tree::of(&[("crates/kv/src/a.rs", &long), ("crates/kv/src/b.rs", "// short\n")]);
+        let tree = Tree::from_files(&[
+            ("crates/kv/src/a.rs", &long),
+            ("crates/kv/src/b.rs", "// short\n"),
+        ]);
         assert_eq!(inspect_with(&tree, &[]).len(), 1);
         assert_eq!(inspect_with(&tree, &[("crates/kv/src/a.rs", "a table")]), []);
     }
 
     #[test]
-    fn an_exception_that_is_not_needed_is_found() {
-        let tree = Tree::of(&[("crates/kv/src/b.rs", "// short\n")]);
+    fn reports_stale_exemption() {
+        let tree = Tree::from_files(&[("crates/kv/src/b.rs", "// short\n")]);
         assert_eq!(inspect_with(&tree, &[("crates/kv/src/b.rs", "was long")]).len(), 1);
     }
 }

@@ -10,34 +10,33 @@ use toml::{Table, Value};
 
 use super::Finding;
 use super::architecture::{
-    BINARY, Floor, PURE_DEPENDENCIES, package_name, place, place_of_package,
+    BINARY, Layer, PURE_DEPENDENCIES, find_by_dir, find_by_package, package_name,
 };
 use crate::tree::Tree;
 
-const FLOORS: &str = "the layers are in ARCHITECTURE.md; move the code to the layer it belongs to";
+const LAYERS_HINT: &str =
+    "the layers are in ARCHITECTURE.md; move the code to the layer it belongs to";
 
 /// Crate names that are too vague to allow.
-const VAGUE: [&str; 6] = ["util", "utils", "common", "helpers", "manager", "misc"];
+const VAGUE_NAMES: [&str; 6] = ["util", "utils", "common", "helpers", "manager", "misc"];
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut edges = BTreeMap::new();
     let workspace = tree.text("Cargo.toml").and_then(|text| text.parse().ok()).unwrap_or_default();
-    for folder in tree.packages() {
-        let path = format!("{folder}/Cargo.toml");
+    for dir in tree.packages() {
+        let path = format!("{dir}/Cargo.toml");
         let text = tree.text(&path).unwrap_or_default();
         match text.parse::<Table>() {
             Ok(manifest) => {
                 let package = Package::read(path, &manifest, &workspace);
-                findings.extend(package.inspect(folder));
+                findings.extend(package.inspect(dir));
                 edges.insert(package.name, package.all);
             }
-            Err(error) => {
-                findings.push(Finding::in_file(&path, error.to_string(), "mend the TOML"))
-            }
+            Err(error) => findings.push(Finding::in_file(&path, error.to_string(), "fix the TOML")),
         }
     }
-    findings.extend(cycle(&edges));
+    findings.extend(find_cycle(&edges));
     findings
 }
 
@@ -45,7 +44,7 @@ struct Package {
     path: String,
     name: String,
     /// Package names of normal and build dependencies.
-    built: BTreeSet<String>,
+    non_dev: BTreeSet<String>,
     /// Package names of all dependencies, including dev-dependencies.
     all: BTreeSet<String>,
     workspace_lints: bool,
@@ -53,13 +52,13 @@ struct Package {
 
 impl Package {
     fn read(path: String, manifest: &Table, workspace: &Table) -> Package {
-        let mut built = BTreeSet::new();
+        let mut non_dev = BTreeSet::new();
         let mut all = BTreeSet::new();
         for (kind, table) in dependency_tables(manifest) {
             for (key, value) in table {
-                let name = renamed(key, value, workspace);
+                let name = resolve_package_name(key, value, workspace);
                 if kind != "dev-dependencies" {
-                    built.insert(name.clone());
+                    non_dev.insert(name.clone());
                 }
                 all.insert(name);
             }
@@ -68,49 +67,46 @@ impl Package {
         let name = package.and_then(|package| package.get("name")).and_then(Value::as_str);
         let lints = manifest.get("lints").and_then(|lints| lints.get("workspace"));
         let workspace_lints = lints.and_then(Value::as_bool) == Some(true);
-        Package { path, name: name.unwrap_or_default().to_string(), built, all, workspace_lints }
+        Package { path, name: name.unwrap_or_default().to_string(), non_dev, all, workspace_lints }
     }
 
-    fn inspect(&self, folder: &str) -> Vec<Finding> {
+    fn inspect(&self, dir: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
-        let mut found =
-            |what: String, hint| findings.push(Finding::in_file(&self.path, what, hint));
+        let mut report =
+            |message: String, hint| findings.push(Finding::in_file(&self.path, message, hint));
         if !self.workspace_lints {
-            found(
-                "the workspace's lints are not switched on".into(),
-                "add [lints] workspace = true",
-            );
+            report("workspace lints are not enabled".into(), "add [lints] workspace = true");
         }
-        let Some(short) = folder.strip_prefix("crates/") else {
+        let Some(dir_name) = dir.strip_prefix("crates/") else {
             return findings;
         };
-        if VAGUE.contains(&short) {
-            found(format!("`{short}` names no concept"), "name the crate after what it is about");
+        if VAGUE_NAMES.contains(&dir_name) {
+            report(format!("`{dir_name}` is too vague a name"), "name the crate after its concept");
         }
-        let Some(own) = place(short) else {
-            found(
-                format!("`{short}` is in no layer"),
+        let Some(own) = find_by_dir(dir_name) else {
+            report(
+                format!("`{dir_name}` is in no layer"),
                 "give it one in xtask/src/rules/architecture.rs",
             );
             return findings;
         };
-        if self.name != package_name(short) {
-            let hint = "the folder is the package's name without `kontiki-`";
-            found(format!("package `{}` in folder `{short}`", self.name), hint);
+        if self.name != package_name(dir_name) {
+            let hint = "name the directory after the package, without `kontiki-`";
+            report(format!("package `{}` in directory `{dir_name}`", self.name), hint);
         }
-        for dependency in &self.built {
-            match place_of_package(dependency) {
-                Some(other) if !may_depend(short, own.floor, other.floor) => {
-                    let what = format!(
-                        "{short} ({}) depends on {} ({})",
-                        spoken(own.floor),
-                        other.folder,
-                        spoken(other.floor)
+        for dependency in &self.non_dev {
+            match find_by_package(dependency) {
+                Some(other) if !may_depend(dir_name, own.layer, other.layer) => {
+                    let message = format!(
+                        "{dir_name} ({}) depends on {} ({})",
+                        describe(own.layer),
+                        other.dir,
+                        describe(other.layer)
                     );
-                    found(what, FLOORS);
+                    report(message, LAYERS_HINT);
                 }
-                None if own.pure && !PURE_DEPENDENCIES.contains(&dependency.as_str()) => found(
-                    format!("the core {short} depends on {dependency}"),
+                None if own.pure && !PURE_DEPENDENCIES.contains(&dependency.as_str()) => report(
+                    format!("the core {dir_name} depends on {dependency}"),
                     "cores do no I/O; if this crate does none either, list it in xtask/src/rules/architecture.rs",
                 ),
                 _ => {}
@@ -120,18 +116,18 @@ impl Package {
     }
 }
 
-fn may_depend(folder: &str, own: Floor, other: Floor) -> bool {
+fn may_depend(dir: &str, own: Layer, other: Layer) -> bool {
     match (own, other) {
-        (Floor::Beside, _) => true,
-        (_, Floor::Beside) => folder == BINARY,
-        (Floor::Number(own), Floor::Number(other)) => other < own,
+        (Layer::Tool, _) => true,
+        (_, Layer::Tool) => dir == BINARY,
+        (Layer::Number(own), Layer::Number(other)) => other < own,
     }
 }
 
-fn spoken(floor: Floor) -> String {
-    match floor {
-        Floor::Number(number) => format!("layer {number}"),
-        Floor::Beside => "a tool".to_string(),
+fn describe(layer: Layer) -> String {
+    match layer {
+        Layer::Number(number) => format!("layer {number}"),
+        Layer::Tool => "a tool".to_string(),
     }
 }
 
@@ -150,7 +146,7 @@ fn dependency_tables(manifest: &Table) -> Vec<(&'static str, &Table)> {
 }
 
 /// Resolves a dependency key to its package name.
-fn renamed(key: &str, value: &Value, workspace: &Table) -> String {
+fn resolve_package_name(key: &str, value: &Value, workspace: &Table) -> String {
     let inherited =
         workspace.get("workspace").and_then(|table| table.get("dependencies")?.get(key));
     let package =
@@ -159,14 +155,18 @@ fn renamed(key: &str, value: &Value, workspace: &Table) -> String {
 }
 
 /// Returns the first dependency cycle, if any.
-fn cycle(edges: &BTreeMap<String, BTreeSet<String>>) -> Option<Finding> {
-    let mut done = BTreeSet::new();
+fn find_cycle(edges: &BTreeMap<String, BTreeSet<String>>) -> Option<Finding> {
+    let mut visited = BTreeSet::new();
     edges.keys().find_map(|start| {
         let mut path = Vec::new();
-        let found = walk(start, edges, &mut path, &mut done)?;
-        let what =
-            format!("the dependencies (also those of tests) go round: {}", found.join(" → "));
-        Some(Finding::in_file("Cargo.toml", what, "put the test above the crates that it needs"))
+        let found = walk(start, edges, &mut path, &mut visited)?;
+        let message =
+            format!("dependency cycle (including dev-dependencies): {}", found.join(" → "));
+        Some(Finding::in_file(
+            "Cargo.toml",
+            message,
+            "move the test to a crate above those that it needs",
+        ))
     })
 }
 
@@ -174,17 +174,17 @@ fn walk<'a>(
     name: &'a str,
     edges: &'a BTreeMap<String, BTreeSet<String>>,
     path: &mut Vec<&'a str>,
-    done: &mut BTreeSet<&'a str>,
+    visited: &mut BTreeSet<&'a str>,
 ) -> Option<Vec<String>> {
     if let Some(from) = path.iter().position(|earlier| *earlier == name) {
         return Some(path[from..].iter().chain([&name]).map(|name| name.to_string()).collect());
     }
-    if !done.insert(name) {
+    if !visited.insert(name) {
         return None;
     }
     path.push(name);
     let next = edges.get(name).into_iter().flatten();
-    let found = next.into_iter().find_map(|next| walk(next, edges, path, done));
+    let found = next.into_iter().find_map(|next| walk(next, edges, path, visited));
     path.pop();
     found
 }
@@ -197,20 +197,20 @@ mod tests {
         format!("[package]\nname = \"{name}\"\n[lints]\nworkspace = true\n{rest}")
     }
 
-    fn check(manifests: &[(&str, &str, &str)], expect: &[&str]) {
+    fn check(manifests: &[(&str, &str, &str)], expected: &[&str]) {
         let files: Vec<(String, String)> = manifests
             .iter()
-            .map(|(folder, name, rest)| (format!("{folder}/Cargo.toml"), manifest(name, rest)))
+            .map(|(dir, name, rest)| (format!("{dir}/Cargo.toml"), manifest(name, rest)))
             .collect();
         let files: Vec<(&str, &str)> =
             files.iter().map(|(path, text)| (path.as_str(), text.as_str())).collect();
-        let found = inspect(&Tree::of(&files));
-        let found: Vec<&str> = found.iter().map(|finding| finding.what.as_str()).collect();
-        assert_eq!(found, expect);
+        let found = inspect(&Tree::from_files(&files));
+        let found: Vec<&str> = found.iter().map(|finding| finding.message.as_str()).collect();
+        assert_eq!(found, expected);
     }
 
     #[test]
-    fn downwards_is_allowed() {
+    fn allows_lower_layer() {
         check(
             &[
                 ("crates/types", "kontiki-types", ""),
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn upwards_is_found() {
+    fn rejects_higher_layer() {
         check(
             &[(
                 "crates/raft",
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_own_floor_is_found_in_build_and_target_dependencies_too() {
+    fn rejects_same_layer_in_build_and_target_dependencies() {
         check(
             &[(
                 "crates/net",
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renamed_dependency_is_found() {
+    fn resolves_renamed_dependency() {
         check(
             &[("crates/kv", "kontiki-kv", "[dependencies]\nn = { package = \"kontiki-node\" }")],
             &["kv (layer 3) depends on node (layer 7)"],
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_binary_depends_on_the_simulator() {
+    fn rejects_dependency_on_tool() {
         check(
             &[(
                 "crates/node",
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn tests_may_look_anywhere() {
+    fn allows_any_dev_dependency() {
         check(
             &[
                 (
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cycle_through_tests_is_found() {
+    fn rejects_cycle_through_dev_dependencies() {
         check(
             &[
                 (
@@ -309,13 +309,13 @@ mod tests {
                 ),
             ],
             &[
-                "the dependencies (also those of tests) go round: kontiki-raft → kontiki-sim → kontiki-raft",
+                "dependency cycle (including dev-dependencies): kontiki-raft → kontiki-sim → kontiki-raft",
             ],
         );
     }
 
     #[test]
-    fn a_core_with_io_is_found() {
+    fn rejects_io_dependency_of_core() {
         check(
             &[("crates/kv", "kontiki-kv", "[dependencies]\nbytes = \"1\"\ntokio = \"1\"")],
             &["the core kv depends on tokio"],
@@ -323,20 +323,21 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_crate_and_a_wrong_name_are_found() {
+    fn rejects_unknown_crate_and_wrong_name() {
         check(
             &[("crates/common", "kontiki-common", ""), ("crates/raft", "raft", "")],
             &[
-                "`common` names no concept",
+                "`common` is too vague a name",
                 "`common` is in no layer",
-                "package `raft` in folder `raft`",
+                "package `raft` in directory `raft`",
             ],
         );
     }
 
     #[test]
-    fn a_crate_without_the_lints_is_found() {
-        let tree = Tree::of(&[("crates/raft/Cargo.toml", "[package]\nname = \"kontiki-raft\"\n")]);
+    fn requires_workspace_lints() {
+        let tree =
+            Tree::from_files(&[("crates/raft/Cargo.toml", "[package]\nname = \"kontiki-raft\"\n")]);
         assert_eq!(inspect(&tree).len(), 1);
     }
 }

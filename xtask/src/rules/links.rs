@@ -6,8 +6,8 @@ use crate::tree::Tree;
 /// The page whose level-3 headings name the protocol rules.
 const PROTOCOL: &str = "docs/design/protocol.md";
 
-const LINK: &str = "name a file and a heading that exist, relative to this document";
-const RULE: &str = "the rules and their names are in docs/design/protocol.md";
+const LINK_HINT: &str = "name a file and a heading that exist, relative to this document";
+const RULE_HINT: &str = "the rules and their names are in docs/design/protocol.md";
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let documents = tree.iter().filter(|(path, _)| path.ends_with(".md"));
@@ -18,7 +18,12 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
     for (path, text) in tree.iter() {
         for (line, rule) in cited_rules(text) {
             if !rules.contains(&rule) {
-                findings.push(Finding::at(path, line, format!("no rule is called {rule:?}"), RULE));
+                findings.push(Finding::at(
+                    path,
+                    line,
+                    format!("unknown protocol rule {rule:?}"),
+                    RULE_HINT,
+                ));
             }
         }
     }
@@ -50,8 +55,8 @@ fn dead_links(tree: &Tree, path: &str, text: &str) -> Vec<Finding> {
                 continue;
             }
             let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-            let file = if file.is_empty() { path.to_owned() } else { beside(path, file) };
-            let is_there = match tree.text(&file) {
+            let file = if file.is_empty() { path.to_owned() } else { resolve_relative(path, file) };
+            let exists = match tree.text(&file) {
                 Some(found) if !heading.is_empty() => {
                     headings(found).any(|line| anchor(line) == heading)
                 }
@@ -59,8 +64,13 @@ fn dead_links(tree: &Tree, path: &str, text: &str) -> Vec<Finding> {
                 // The target may be a directory.
                 None => tree.iter().any(|(other, _)| other.starts_with(&format!("{file}/"))),
             };
-            if !is_there {
-                findings.push(Finding::at(path, number, format!("a dead link to {target}"), LINK));
+            if !exists {
+                findings.push(Finding::at(
+                    path,
+                    number,
+                    format!("a dead link to {target}"),
+                    LINK_HINT,
+                ));
             }
         }
     }
@@ -68,7 +78,7 @@ fn dead_links(tree: &Tree, path: &str, text: &str) -> Vec<Finding> {
 }
 
 /// Resolves `target`, relative to the document at `path`, to a path from the root.
-fn beside(path: &str, target: &str) -> String {
+fn resolve_relative(path: &str, target: &str) -> String {
     let mut parts: Vec<&str> = path.split('/').collect();
     parts.pop();
     for part in target.split('/') {
@@ -83,8 +93,9 @@ fn beside(path: &str, target: &str) -> String {
 
 /// Returns GitHub's anchor for a heading.
 fn anchor(heading: &str) -> String {
-    let kept = heading.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
-    kept.map(|c| if c == ' ' { '-' } else { c }).collect::<String>().to_lowercase()
+    let characters =
+        heading.chars().filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
+    characters.map(|c| if c == ' ' { '-' } else { c }).collect::<String>().to_lowercase()
 }
 
 /// Returns the quoted names after `rule` or `rules`, including lists joined by `and` or commas.
@@ -112,11 +123,11 @@ mod tests {
     use super::*;
 
     fn found(files: &[(&str, &str)]) -> Vec<String> {
-        inspect(&Tree::of(files)).into_iter().map(|finding| finding.what).collect()
+        inspect(&Tree::from_files(files)).into_iter().map(|finding| finding.message).collect()
     }
 
     #[test]
-    fn links_that_lead_somewhere_pass() {
+    fn accepts_valid_links() {
         let files = [
             (
                 "README.md",
@@ -128,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_links_are_found() {
+    fn reports_dead_links() {
         let files = [
             ("docs/a.md", "[a](b.md)\n[b](#nowhere)\n```\n[c](d.md)\n# nowhere\n```"),
             ("b.md", ""),
@@ -137,11 +148,11 @@ mod tests {
     }
 
     #[test]
-    fn rules_have_the_names_of_the_page() {
+    fn reports_unknown_rule() {
         let files = [
             (PROTOCOL, "### Torn tail\n### One owner"),
             ("a.rs", "// (rule \"torn tail\"), (rules \"one owner\" and \"two owners\")"),
         ];
-        assert_eq!(found(&files), ["no rule is called \"two owners\""]);
+        assert_eq!(found(&files), ["unknown protocol rule \"two owners\""]);
     }
 }

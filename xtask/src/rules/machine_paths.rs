@@ -4,7 +4,7 @@ use super::Finding;
 use crate::tree::Tree;
 
 /// Forbidden paths, split with `concat!` so that this file passes the lint.
-const FOLDERS: [&str; 2] = [concat!("/wo", "rk/"), concat!("/ro", "ot/")];
+const FORBIDDEN_PATHS: [&str; 2] = [concat!("/wo", "rk/"), concat!("/ro", "ot/")];
 const HOSTS: [&str; 7] = [
     concat!("index.", "crates.io"),
     concat!("static.", "crates.io"),
@@ -22,14 +22,15 @@ pub fn inspect(tree: &Tree) -> Vec<Finding> {
 fn inspect_file(path: &str, text: &str) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (number, line) in text.lines().enumerate() {
-        let mut found = |what, hint| findings.push(Finding::at(path, number + 1, what, hint));
-        for folder in FOLDERS.iter().filter(|folder| names_folder(line, folder)) {
-            found(format!("names the folder {folder}"), "use a path relative to the project");
+        let mut report =
+            |message, hint| findings.push(Finding::at(path, number + 1, message, hint));
+        for dir in FORBIDDEN_PATHS.iter().filter(|dir| mentions_path(line, dir)) {
+            report(format!("machine-specific path {dir}"), "use a path relative to the project");
         }
         // Cargo generates the registry URLs in the lock file.
         if path != "Cargo.lock" {
             for host in HOSTS.iter().filter(|host| line.contains(*host)) {
-                found(format!("names the registry host {host}"), "name the package, not its host");
+                report(format!("registry host {host}"), "name the package, not its host");
             }
         }
     }
@@ -38,8 +39,8 @@ fn inspect_file(path: &str, text: &str) -> Vec<Finding> {
 
 /// Returns whether an absolute path in `line` starts with `folder`. `https://x/work/` does not
 /// match.
-fn names_folder(line: &str, folder: &str) -> bool {
-    line.match_indices(folder).any(|(at, _)| {
+fn mentions_path(line: &str, dir: &str) -> bool {
+    line.match_indices(dir).any(|(at, _)| {
         let before = line[..at].chars().next_back();
         before.is_none_or(|c| !c.is_alphanumeric() && !matches!(c, '.' | '_' | '-' | '}' | '$'))
     })
@@ -49,20 +50,20 @@ fn names_folder(line: &str, folder: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn check(path: &str, text: &str, expect: usize) {
-        assert_eq!(inspect(&Tree::of(&[(path, text)])).len(), expect, "in {text}");
+    fn check(path: &str, text: &str, expected: usize) {
+        assert_eq!(inspect(&Tree::from_files(&[(path, text)])).len(), expected, "in {text}");
     }
 
     #[test]
-    fn planted_paths_and_hosts_are_found() {
-        let folder = FOLDERS[0];
-        check("README.md", &format!("run {folder}x"), 1);
-        check("bench/run.sh", &format!("cd \"{folder}main\""), 1);
+    fn reports_paths_and_hosts() {
+        let dir = FORBIDDEN_PATHS[0];
+        check("README.md", &format!("run {dir}x"), 1);
+        check("bench/run.sh", &format!("cd \"{dir}main\""), 1);
         check("package-lock.json", &format!("\"https://{}/x\"", HOSTS[3]), 1);
     }
 
     #[test]
-    fn relative_paths_and_the_lock_file_are_not() {
+    fn allows_relative_paths_and_lock_file() {
         check("README.md", "target/work/x and $HOME/work/x", 0);
         check("Cargo.lock", &format!("registry+https://{}", HOSTS[2]), 0);
     }

@@ -25,24 +25,24 @@ use std::fmt;
 #[derive(Debug, PartialEq, Eq)]
 pub struct Finding {
     /// The file, and the line number if there is one.
-    pub place: String,
-    pub what: String,
+    pub location: String,
+    pub message: String,
     pub hint: &'static str,
 }
 
 impl Finding {
-    fn at(path: &str, line: usize, what: impl Into<String>, hint: &'static str) -> Finding {
-        Finding { place: format!("{path}:{line}"), what: what.into(), hint }
+    fn at(path: &str, line: usize, message: impl Into<String>, hint: &'static str) -> Finding {
+        Finding { location: format!("{path}:{line}"), message: message.into(), hint }
     }
 
-    fn in_file(path: &str, what: impl Into<String>, hint: &'static str) -> Finding {
-        Finding { place: path.to_string(), what: what.into(), hint }
+    fn in_file(path: &str, message: impl Into<String>, hint: &'static str) -> Finding {
+        Finding { location: path.to_string(), message: message.into(), hint }
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}\n  hint: {}", self.place, self.what, self.hint)
+        write!(f, "{}: {}\n  hint: {}", self.location, self.message, self.hint)
     }
 }
 
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_project_keeps_its_house_rules() {
+    fn project_passes_all_rules() {
         let tree = Tree::read(&crate::root()).expect("the tree can be read");
         let findings: Vec<String> = inspect(&tree).iter().map(Finding::to_string).collect();
         assert!(findings.is_empty(), "{}", findings.join("\n"));

@@ -1,13 +1,13 @@
 //! Module resolution: the Rust files of each package, and which of them are test-only.
 
-use crate::rust_source::{Kind, Source, Token, after_group, is_test_attribute};
+use crate::rust_source::{Kind, Source, Token, is_test_attribute, skip_group};
 use crate::tree::Tree;
 use std::collections::BTreeMap;
 use toml::{Table, Value};
 
 /// The kind of target that reaches a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Use {
+pub enum Usage {
     /// Compiled only for tests, examples or benchmarks.
     Tests,
     /// Part of a library, binary or build script.
@@ -15,40 +15,40 @@ pub enum Use {
 }
 
 /// Returns every file reachable from the targets of the package in `folder`.
-pub fn reached(tree: &Tree, folder: &str) -> BTreeMap<String, Use> {
+pub fn reachable_files(tree: &Tree, dir: &str) -> BTreeMap<String, Usage> {
     let mut files = BTreeMap::new();
-    for (root, use_) in roots(tree, folder) {
-        visit(tree, &root, directory(&root), use_, &mut files);
+    for (root, usage) in roots(tree, dir) {
+        visit(tree, &root, parent_dir(&root), usage, &mut files);
     }
     files
 }
 
 /// Returns the root files of the package's targets, both auto-discovered and declared.
-fn roots(tree: &Tree, folder: &str) -> Vec<(String, Use)> {
+fn roots(tree: &Tree, dir: &str) -> Vec<(String, Usage)> {
     let mut roots = vec![
-        (format!("{folder}/src/lib.rs"), Use::Product),
-        (format!("{folder}/src/main.rs"), Use::Product),
-        (format!("{folder}/build.rs"), Use::Product),
+        (format!("{dir}/src/lib.rs"), Usage::Product),
+        (format!("{dir}/src/main.rs"), Usage::Product),
+        (format!("{dir}/build.rs"), Usage::Product),
     ];
     let kinds = [
-        ("src/bin", Use::Product),
-        ("tests", Use::Tests),
-        ("examples", Use::Tests),
-        ("benches", Use::Tests),
+        ("src/bin", Usage::Product),
+        ("tests", Usage::Tests),
+        ("examples", Usage::Tests),
+        ("benches", Usage::Tests),
     ];
-    for (kind, use_) in kinds {
-        let prefix = format!("{folder}/{kind}/");
+    for (kind, usage) in kinds {
+        let prefix = format!("{dir}/{kind}/");
         let found = tree.rust().map(|(path, _)| path).filter(|path| is_target(path, &prefix));
-        roots.extend(found.map(|path| (path.to_string(), use_)));
+        roots.extend(found.map(|path| (path.to_string(), usage)));
     }
-    let manifest = tree.text(&format!("{folder}/Cargo.toml")).unwrap_or_default();
+    let manifest = tree.text(&format!("{dir}/Cargo.toml")).unwrap_or_default();
     let manifest: Table = manifest.parse().unwrap_or_default();
-    for (kind, use_) in [
-        ("lib", Use::Product),
-        ("bin", Use::Product),
-        ("test", Use::Tests),
-        ("example", Use::Tests),
-        ("bench", Use::Tests),
+    for (kind, usage) in [
+        ("lib", Usage::Product),
+        ("bin", Usage::Product),
+        ("test", Usage::Tests),
+        ("example", Usage::Tests),
+        ("bench", Usage::Tests),
     ] {
         let targets = match manifest.get(kind) {
             Some(Value::Array(targets)) => targets.as_slice(),
@@ -56,7 +56,7 @@ fn roots(tree: &Tree, folder: &str) -> Vec<(String, Use)> {
             None => &[],
         };
         let paths = targets.iter().filter_map(|target| target.get("path")?.as_str());
-        roots.extend(paths.map(|path| (format!("{folder}/{path}"), use_)));
+        roots.extend(paths.map(|path| (format!("{dir}/{path}"), usage)));
     }
     roots.retain(|(path, _)| tree.text(path).is_some());
     roots
@@ -71,26 +71,32 @@ fn is_target(path: &str, prefix: &str) -> bool {
 }
 
 /// Records `path` and recurses into its submodules, which live in `below`.
-fn visit(tree: &Tree, path: &str, below: &str, use_: Use, files: &mut BTreeMap<String, Use>) {
+fn visit(
+    tree: &Tree,
+    path: &str,
+    module_dir: &str,
+    usage: Usage,
+    files: &mut BTreeMap<String, Usage>,
+) {
     let Some(source) = tree.source(path) else { return };
     // Skip a file already visited with the same or a stronger use.
-    if files.get(path).is_some_and(|known| *known >= use_) {
+    if files.get(path).is_some_and(|known| *known >= usage) {
         return;
     }
-    files.insert(path.to_string(), use_);
+    files.insert(path.to_string(), usage);
     for declared in declarations(source) {
-        let use_ = if declared.test { Use::Tests } else { use_ };
+        let usage = if declared.test { Usage::Tests } else { usage };
         let inside =
-            declared.inside.iter().fold(below.to_string(), |at, name| format!("{at}/{name}"));
+            declared.inside.iter().fold(module_dir.to_string(), |at, name| format!("{at}/{name}"));
         match declared.target {
             Target::Path(relative) => {
-                let file = normal(&format!("{}/{relative}", directory(path)));
-                visit(tree, &file, directory(&file), use_, files);
+                let file = normalize(&format!("{}/{relative}", parent_dir(path)));
+                visit(tree, &file, parent_dir(&file), usage, files);
             }
             Target::Module(name) => {
-                let below = format!("{inside}/{name}");
-                visit(tree, &format!("{below}.rs"), &below, use_, files);
-                visit(tree, &format!("{below}/mod.rs"), &below, use_, files);
+                let module_dir = format!("{inside}/{name}");
+                visit(tree, &format!("{module_dir}.rs"), &module_dir, usage, files);
+                visit(tree, &format!("{module_dir}/mod.rs"), &module_dir, usage, files);
             }
         }
     }
@@ -126,7 +132,7 @@ fn declarations<'a>(source: &Source<'a>) -> Vec<Declaration<'a>> {
         match token.text {
             "#" if next == "[" => {
                 attributes.read(&tokens[at..]);
-                at = after_group(tokens, at + 1);
+                at = skip_group(tokens, at + 1);
                 continue;
             }
             "mod" if token.kind == Kind::Word && after == ";" => {
@@ -179,12 +185,12 @@ impl<'a> Attributes<'a> {
     }
 }
 
-fn directory(path: &str) -> &str {
-    path.rsplit_once('/').map_or("", |(directory, _)| directory)
+fn parent_dir(path: &str) -> &str {
+    path.rsplit_once('/').map_or("", |(parent_dir, _)| parent_dir)
 }
 
 /// Removes `a/../` and `./` from a path.
-fn normal(path: &str) -> String {
+fn normalize(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
         match part {
@@ -201,8 +207,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modules_are_followed_and_told_from_tests() {
-        let tree = Tree::of(&[
+    fn separates_product_and_test_modules() {
+        let tree = Tree::from_files(&[
             ("crates/kv/Cargo.toml", "[package]\nname = \"kontiki-kv\"\n"),
             (
                 "crates/kv/src/lib.rs",
@@ -220,15 +226,15 @@ mod tests {
             ("crates/kv/tests/it/one.rs", ""),
             ("crates/kv/tests/it/two.rs", ""),
         ]);
-        let reached = reached(&tree, "crates/kv");
-        let of = |use_: Use| {
-            let files = reached.iter().filter(|(_, found)| **found == use_);
+        let reachable_files = reachable_files(&tree, "crates/kv");
+        let files_with = |usage: Usage| {
+            let files = reachable_files.iter().filter(|(_, found)| **found == usage);
             files
                 .map(|(path, _)| path.strip_prefix("crates/kv/").unwrap_or(path))
                 .collect::<Vec<_>>()
         };
         assert_eq!(
-            of(Use::Product),
+            files_with(Usage::Product),
             [
                 "src/a.rs",
                 "src/a/deep/deeper.rs",
@@ -239,18 +245,18 @@ mod tests {
             ]
         );
         assert_eq!(
-            of(Use::Tests),
+            files_with(Usage::Tests),
             ["src/a/tests.rs", "src/a/tests/more.rs", "tests/it/main.rs", "tests/it/one.rs"]
         );
     }
 
     #[test]
-    fn a_module_used_both_ways_counts_as_product() {
-        let tree = Tree::of(&[
+    fn shared_module_counts_as_product() {
+        let tree = Tree::from_files(&[
             ("crates/kv/Cargo.toml", "[package]\nname = \"kontiki-kv\"\n"),
             ("crates/kv/src/lib.rs", "#[cfg(test)] mod a; #[path = \"a.rs\"] mod again;"),
             ("crates/kv/src/a.rs", ""),
         ]);
-        assert_eq!(reached(&tree, "crates/kv")["crates/kv/src/a.rs"], Use::Product);
+        assert_eq!(reachable_files(&tree, "crates/kv")["crates/kv/src/a.rs"], Usage::Product);
     }
 }

@@ -4,10 +4,10 @@ use super::Finding;
 use crate::rust_source::Source;
 use crate::tree::Tree;
 
-const HINT: &str = "do it, or say in prose what is missing on purpose";
+const HINT: &str = "finish the work, or document the limitation";
 
 /// To-do markers, split with `concat!` so that this file contains none.
-const NOTES: [&str; 3] = [concat!("FIX", "ME"), concat!("X", "XX"), concat!("TO", "DO")];
+const MARKERS: [&str; 3] = [concat!("FIX", "ME"), concat!("X", "XX"), concat!("TO", "DO")];
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let sources = tree.rust().filter_map(|(path, _)| Some((path, tree.source(path)?)));
@@ -21,15 +21,17 @@ fn inspect_file(path: &str, source: &Source<'_>) -> Vec<Finding> {
         found.extend(lines.into_iter().map(|line| (line, format!("`{name}!`"))));
     }
     let ignored = source.lines_of(&["#", "[", "ignore"]);
-    found.extend(ignored.into_iter().map(|line| (line, "a test that never runs".to_string())));
+    found.extend(ignored.into_iter().map(|line| (line, "an ignored test".to_string())));
     for comment in &source.comments {
         for (offset, line) in comment.text.lines().enumerate() {
-            let note = NOTES.iter().find(|note| words(line).any(|word| word == **note));
-            found.extend(note.map(|note| (comment.line + offset, format!("a note: {note}"))));
+            let marker = MARKERS.iter().find(|marker| words(line).any(|word| word == **marker));
+            found.extend(
+                marker.map(|marker| (comment.line + offset, format!("a to-do marker: {marker}"))),
+            );
         }
     }
     found.sort();
-    found.into_iter().map(|(line, what)| Finding::at(path, line, what, HINT)).collect()
+    found.into_iter().map(|(line, message)| Finding::at(path, line, message, HINT)).collect()
 }
 
 fn words(line: &str) -> impl Iterator<Item = &str> {
@@ -40,25 +42,25 @@ fn words(line: &str) -> impl Iterator<Item = &str> {
 mod tests {
     use super::*;
 
-    fn check(text: &str, expect: &[&str]) {
-        let found = inspect(&Tree::of(&[("crates/kv/src/lib.rs", text)]));
-        let found: Vec<&str> = found.iter().map(|finding| finding.what.as_str()).collect();
-        assert_eq!(found, expect, "in {text}");
+    fn check(text: &str, expected: &[&str]) {
+        let found = inspect(&Tree::from_files(&[("crates/kv/src/lib.rs", text)]));
+        let found: Vec<&str> = found.iter().map(|finding| finding.message.as_str()).collect();
+        assert_eq!(found, expected, "in {text}");
     }
 
     #[test]
-    fn planted_leftovers_are_found() {
+    fn reports_placeholders() {
         check(concat!("fn f() { to", "do!() }"), &["`todo!`"]);
         check(concat!("fn f() { unimple", "mented!(\"x\") }"), &["`unimplemented!`"]);
         check(concat!("fn f() { d", "bg!(1); }"), &["`dbg!`"]);
-        check(concat!("#[ig", "nore = \"slow\"] #[test] fn f() {}"), &["a test that never runs"]);
-        let note = concat!("FIX", "ME");
-        check(&format!("// {note}: later"), &[&format!("a note: {note}")]);
-        check(&format!("/* one\n   {note} */"), &[&format!("a note: {note}")]);
+        check(concat!("#[ig", "nore = \"slow\"] #[test] fn f() {}"), &["an ignored test"]);
+        let marker = concat!("FIX", "ME");
+        check(&format!("// {marker}: later"), &[&format!("a to-do marker: {marker}")]);
+        check(&format!("/* one\n   {marker} */"), &[&format!("a to-do marker: {marker}")]);
     }
 
     #[test]
-    fn words_that_look_alike_are_not() {
+    fn ignores_similar_words() {
         check("/// The mastodon! and `\\xXX` escapes.\nfn ignore() {} let s = \"todo!\";", &[]);
     }
 }

@@ -5,13 +5,13 @@ use crate::tree::Tree;
 
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
-    for folder in tree.packages() {
-        let reached = modules::reached(tree, folder);
-        let own = tree.rust().filter(|(path, _)| {
-            path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/'))
-        });
-        let dead = own.filter(|(path, _)| !reached.contains_key(*path));
-        findings.extend(dead.map(|(path, _)| {
+    for dir in tree.packages() {
+        let reachable_files = modules::reachable_files(tree, dir);
+        let files = tree
+            .rust()
+            .filter(|(path, _)| path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/')));
+        let unreachable = files.filter(|(path, _)| !reachable_files.contains_key(*path));
+        findings.extend(unreachable.map(|(path, _)| {
             Finding::in_file(
                 path,
                 "no target reaches this file",
@@ -27,15 +27,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_nothing_declares_is_found() {
-        let tree = Tree::of(&[
+    fn reports_undeclared_file() {
+        let tree = Tree::from_files(&[
             ("crates/kv/Cargo.toml", "[package]\nname = \"kontiki-kv\"\n"),
             ("crates/kv/src/lib.rs", "mod alive; // mod dead;"),
             ("crates/kv/src/alive.rs", ""),
             ("crates/kv/src/dead.rs", ""),
         ]);
-        let found = inspect(&tree);
-        assert_eq!(found.len(), 1);
-        assert_eq!(found[0].place, "crates/kv/src/dead.rs");
+        let findings = inspect(&tree);
+        assert_eq!(findings.len(), 1);
+        assert_eq!(findings[0].location, "crates/kv/src/dead.rs");
     }
 }

@@ -13,20 +13,22 @@ const KINDS: [&str; 3] = ["dependencies", "build-dependencies", "dev-dependencie
 pub fn inspect(tree: &Tree) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut used_anywhere = BTreeSet::new();
-    for folder in tree.packages() {
-        let path = format!("{folder}/Cargo.toml");
+    for dir in tree.packages() {
+        let path = format!("{dir}/Cargo.toml");
         let keys = dependencies(tree, &path);
-        let words = words(tree, folder);
-        let dead = keys.iter().filter(|key| !words.contains(key.replace('-', "_").as_str()));
-        findings.extend(dead.map(|key| {
-            Finding::in_file(&path, format!("no code names the dependency {key}"), "take it out")
-        }));
+        let tokens = tokens(tree, dir);
+        let unused = keys.iter().filter(|key| !tokens.contains(key.replace('-', "_").as_str()));
+        findings.extend(
+            unused.map(|key| {
+                Finding::in_file(&path, format!("unused dependency {key}"), "remove it")
+            }),
+        );
         used_anywhere.extend(keys);
     }
     for key in workspace_dependencies(tree) {
         if !used_anywhere.contains(&key) {
-            let what = format!("no package uses the workspace's dependency {key}");
-            findings.push(Finding::in_file("Cargo.toml", what, "take it out"));
+            let message = format!("unused workspace dependency {key}");
+            findings.push(Finding::in_file("Cargo.toml", message, "remove it"));
         }
     }
     findings
@@ -48,11 +50,11 @@ fn workspace_dependencies(tree: &Tree) -> Vec<String> {
 }
 
 /// Returns the distinct tokens in a package's Rust sources.
-fn words<'a>(tree: &'a Tree, folder: &str) -> BTreeSet<&'a str> {
-    let own = tree
+fn tokens<'a>(tree: &'a Tree, dir: &str) -> BTreeSet<&'a str> {
+    let files = tree
         .rust()
-        .filter(|(path, _)| path.strip_prefix(folder).is_some_and(|rest| rest.starts_with('/')));
-    let sources = own.filter_map(|(path, _)| tree.source(path));
+        .filter(|(path, _)| path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/')));
+    let sources = files.filter_map(|(path, _)| tree.source(path));
     sources.flat_map(|source| &source.tokens).map(|token| token.text).collect()
 }
 
@@ -61,8 +63,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dependencies_that_nothing_names_are_found() {
-        let tree = Tree::of(&[
+    fn reports_unused_dependencies() {
+        let tree = Tree::from_files(&[
             (
                 "Cargo.toml",
                 "[workspace.dependencies]\nbytes = \"1\"\nslog = \"2\"\nkontiki-x = \"1\"\n",
@@ -75,14 +77,8 @@ mod tests {
             ("crates/kv/src/lib.rs", "use bytes::Bytes; // proptest"),
             ("crates/kv/tests/it.rs", "tokio_stream::iter();"),
         ]);
-        let found = inspect(&tree);
-        let found: Vec<&str> = found.iter().map(|finding| finding.what.as_str()).collect();
-        assert_eq!(
-            found,
-            [
-                "no code names the dependency proptest",
-                "no package uses the workspace's dependency slog"
-            ]
-        );
+        let messages = inspect(&tree);
+        let messages: Vec<&str> = messages.iter().map(|finding| finding.message.as_str()).collect();
+        assert_eq!(messages, ["unused dependency proptest", "unused workspace dependency slog"]);
     }
 }

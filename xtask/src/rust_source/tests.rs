@@ -10,7 +10,7 @@ fn paths(text: &str) -> Vec<String> {
 }
 
 #[test]
-fn strings_and_comments_hold_no_words() {
+fn skips_strings_and_comments() {
     let text = r##"let a = "fs \" net"; let b = r#"thread " x"#; // tokio
         /* std /* nested */ net */ let c = b"rand"; let d = 'x'; let e = '\''; let f = '\u{7f}';"##;
     assert_eq!(
@@ -20,7 +20,7 @@ fn strings_and_comments_hold_no_words() {
 }
 
 #[test]
-fn lifetimes_are_not_characters() {
+fn distinguishes_lifetimes_from_chars() {
     let source = Source::scan("fn f<'a>(x: &'a str) -> &'static str { 'b' }");
     let lifetimes: Vec<&str> = source
         .tokens
@@ -32,7 +32,7 @@ fn lifetimes_are_not_characters() {
 }
 
 #[test]
-fn groups_of_a_use_are_written_out() {
+fn expands_use_groups() {
     let found = paths("use std::{collections::BTreeMap, fs::{self, File}, io as input};");
     assert_eq!(
         found,
@@ -41,30 +41,30 @@ fn groups_of_a_use_are_written_out() {
 }
 
 #[test]
-fn paths_in_expressions_are_found() {
+fn finds_paths_in_expressions() {
     assert!(
         paths("let now = std::time::Instant::now();").contains(&"std::time::Instant::now".into())
     );
 }
 
 #[test]
-fn items_for_tests_are_left_out() {
+fn strips_test_items() {
     let text =
         "use a::b; #[cfg(test)] mod tests { fn f() { g(); } } #[cfg(test)] use c::d; fn h() {}";
-    let kept: Vec<String> =
+    let remaining: Vec<String> =
         Source::scan(text).without_tests().paths().into_iter().map(|(path, _)| path).collect();
-    assert_eq!(kept, ["use", "a::b", "fn", "h"]);
+    assert_eq!(remaining, ["use", "a::b", "fn", "h"]);
 }
 
 #[test]
-fn an_item_for_tests_or_a_feature_stays() {
+fn keeps_items_gated_by_test_or_feature() {
     let text = "#[cfg(any(test, feature = \"x\"))] fn kept() {}";
     let source = Source::scan(text).without_tests();
     assert_eq!(source.lines_of(&["fn", "kept"]), [1]);
 }
 
 #[test]
-fn lines_are_counted_through_literals_and_comments() {
+fn counts_lines_in_literals_and_comments() {
     let text = "let a = \"x\ny\";\n/* 1\n2 */\nfn f() {}";
     assert_eq!(Source::scan(text).lines_of(&["fn", "f"]), [5]);
 }

@@ -18,7 +18,7 @@ pub fn table(root: &Path, name: &str) -> Result<String> {
         "collections-side-by-side" => Ok(collections(&results)),
         "mr" => Ok(map_reduce(&results)),
         "raft" => Ok(raft(&results)),
-        _ => bail!("nothing renders the table {name}\nhint: xtask/src/tables/render.rs"),
+        _ => bail!("no renderer for the table {name}\nhint: xtask/src/tables/render.rs"),
     }
 }
 
@@ -35,16 +35,16 @@ fn raft(results: &Value) -> String {
     for name in names {
         let _ = write!(out, "| {name} |");
         for depth in &depths {
-            let here = |row: &&&Value| text(&row["name"]) == name && row["depth"] == *depth;
-            let found = rows.iter().find(here).copied().unwrap_or(&Value::Null);
+            let is_match = |row: &&&Value| text(&row["name"]) == name && row["depth"] == *depth;
+            let found = rows.iter().find(is_match).copied().unwrap_or(&Value::Null);
             let (time, allocations) =
-                (number(&found["ns"], 1.0, 0), number(&found["allocations"], 1.0, 1));
+                (format_number(&found["ns"], 1.0, 0), format_number(&found["allocations"], 1.0, 1));
             let _ = write!(out, " {time} ({allocations}) |");
         }
         out.push('\n');
     }
     out + "\n`cargo run --release -p kontiki-raft-comparison`: medians of five runs of 200,000 entries."
-        + &origin(results)
+        + &format_origin(results)
 }
 
 /// Returns the distinct values in order of first appearance.
@@ -59,7 +59,7 @@ fn distinct<T: PartialEq>(values: impl Iterator<Item = T>) -> Vec<T> {
 }
 
 /// Formats the machine, date and commit of a run.
-fn origin(results: &Value) -> String {
+fn format_origin(results: &Value) -> String {
     let machine = &results["machine"];
     format!(
         "\n{}, {} cores, {} GiB, Linux {}, {}; {}; commit {}.\n",
@@ -74,7 +74,7 @@ fn origin(results: &Value) -> String {
 }
 
 /// Labels for the workloads of the side-by-side benchmark.
-const CELLS: [(&str, &str); 7] = [
+const WORKLOADS: [(&str, &str); 7] = [
     ("put-64", "writes, 64 clients"),
     ("get-64", "linearizable reads, 64 clients"),
     ("put-1", "writes, 1 client"),
@@ -97,35 +97,35 @@ fn side_by_side(results: &Value) -> String {
         "| load | system | clients at | ops/s | p50 ms | p99 ms | ops per server CPU s | fdatasync/s |\n\
          |---|---|---|---:|---:|---:|---:|---:|\n",
     );
-    for (cell, words) in CELLS {
+    for (workload, label) in WORKLOADS {
         for (system, title) in SYSTEMS {
-            for place in ["leader", "spread", "single"] {
-                let figures = &results["results"][system][format!("{cell}-{place}")];
+            for placement in ["leader", "spread", "single"] {
+                let figures = &results["results"][system][format!("{workload}-{placement}")];
                 if figures.is_null() {
                     continue;
                 }
-                let at = match place {
+                let at = match placement {
                     "leader" => "the leader",
                     "spread" => "all nodes",
                     _ => "the node",
                 };
                 let _ = writeln!(
                     out,
-                    "| {words} | {title} | {at} | {} | {} | {} | {} | {} |",
-                    number(&figures["ops_per_second"], 1.0, 0),
-                    number(&figures["p50_us"], 1e-3, 2),
-                    number(&figures["p99_us"], 1e-3, 2),
-                    number(&figures["ops_per_server_cpu_second"], 1.0, 0),
-                    number(&figures["fdatasyncs_per_second"], 1.0, 0),
+                    "| {label} | {title} | {at} | {} | {} | {} | {} | {} |",
+                    format_number(&figures["ops_per_second"], 1.0, 0),
+                    format_number(&figures["p50_us"], 1e-3, 2),
+                    format_number(&figures["p99_us"], 1e-3, 2),
+                    format_number(&figures["ops_per_server_cpu_second"], 1.0, 0),
+                    format_number(&figures["fdatasyncs_per_second"], 1.0, 0),
                 );
             }
         }
     }
-    out + &run_line(results, "side-by-side.py")
+    out + &format_run(results, "side-by-side.py")
 }
 
 /// Formats the command and parameters of a store benchmark.
-fn run_line(results: &Value, script: &str) -> String {
+fn format_run(results: &Value, script: &str) -> String {
     let (setting, versions) = (&results["setting"], &results["versions"]);
     let redis = match &versions["redis"] {
         Value::Null => &versions["redis-cluster"],
@@ -139,12 +139,12 @@ fn run_line(results: &Value, script: &str) -> String {
         setting["value_bytes"],
         text(&versions["etcd"]),
         text(redis),
-        servers_line(results),
+        format_servers(results),
     )
 }
 
 /// Formats the machine, date and commit of a server benchmark.
-fn servers_line(results: &Value) -> String {
+fn format_servers(results: &Value) -> String {
     let machine = &results["machine"];
     format!(
         "{}, {} cores, Linux {}, an fdatasync takes {} µs; {}; commit {}.",
@@ -170,67 +170,71 @@ fn sharded(results: &Value) -> String {
         "| load | system | ops/s | p50 ms | p99 ms | ops per server CPU s |\n\
          |---|---|---:|---:|---:|---:|\n",
     );
-    for (cell, words) in CELLS {
+    for (workload, label) in WORKLOADS {
         // Redis Cluster reads are not linearizable: a deposed master serves them until it notices.
-        let words = words.trim_start_matches("linearizable ");
+        let label = label.trim_start_matches("linearizable ");
         for (system, title) in SHARDED {
-            let figures = &results["results"][system][cell];
+            let figures = &results["results"][system][workload];
             if figures.is_null() {
                 continue;
             }
             let _ = writeln!(
                 out,
-                "| {words} | {title} | {} | {} | {} | {} |",
-                number(&figures["ops_per_second"], 1.0, 0),
-                number(&figures["p50_us"], 1e-3, 2),
-                number(&figures["p99_us"], 1e-3, 2),
-                number(&figures["ops_per_server_cpu_second"], 1.0, 0),
+                "| {label} | {title} | {} | {} | {} | {} |",
+                format_number(&figures["ops_per_second"], 1.0, 0),
+                format_number(&figures["p50_us"], 1e-3, 2),
+                format_number(&figures["p99_us"], 1e-3, 2),
+                format_number(&figures["ops_per_server_cpu_second"], 1.0, 0),
             );
         }
     }
-    out + &run_line(results, "sharded-side-by-side.py")
+    out + &format_run(results, "sharded-side-by-side.py")
 }
 
 /// Renders throughput versus Redis, then the latency of large versus small collections.
 fn collections(results: &Value) -> String {
-    let rows = |what: &Value| what.as_object().cloned().unwrap_or_default();
-    let ratio = |one: &Value, of: &str, beside: &str| {
-        let ratio = one[of].as_f64().zip(one[beside].as_f64()).map(|(one, other)| one / other);
-        number(&ratio.into(), 1.0, 2)
+    let rows = |table: &Value| table.as_object().cloned().unwrap_or_default();
+    let ratio = |row: &Value, measured: &str, baseline: &str| {
+        let ratio = row[measured]
+            .as_f64()
+            .zip(row[baseline].as_f64())
+            .map(|(row, denominator)| row / denominator);
+        format_number(&ratio.into(), 1.0, 2)
     };
     let (setting, sizes) = (&results["setting"], &results["sizes"]);
     let mut out = String::from(
         "| 64 clients | Kontiki, a second | Redis, a second | ratio |\n|---|---:|---:|---:|\n",
     );
-    for (name, one) in rows(&results["rates"]) {
-        let [kontiki, redis] = ["kontiki", "redis"].map(|system| number(&one[system], 1.0, 0));
+    for (name, row) in rows(&results["rates"]) {
+        let [kontiki, redis] =
+            ["kontiki", "redis"].map(|system| format_number(&row[system], 1.0, 0));
         let _ =
-            writeln!(out, "| {name} | {kontiki} | {redis} | {} |", ratio(&one, "kontiki", "redis"));
+            writeln!(out, "| {name} | {kontiki} | {redis} | {} |", ratio(&row, "kontiki", "redis"));
     }
-    let elements = number(&setting["elements"], 1.0, 0);
+    let elements = format_number(&setting["elements"], 1.0, 0);
     let _ = write!(
         out,
         "\n| one client | of a | {elements} elements, ms | 10 elements, ms | ratio |\n|---|---|---:|---:|---:|\n",
     );
-    for (name, one) in rows(&sizes["commands"]) {
-        let [large, small] = ["large", "small"].map(|size| number(&one[size], 1.0, 2));
-        let times = ratio(&one, "large", "small");
-        let _ = writeln!(out, "| {name} | {} | {large} | {small} | {times} |", text(&one["of"]));
+    for (name, row) in rows(&sizes["commands"]) {
+        let [large, small] = ["large", "small"].map(|size| format_number(&row[size], 1.0, 2));
+        let times = ratio(&row, "large", "small");
+        let _ = writeln!(out, "| {name} | {} | {large} | {small} | {times} |", text(&row["of"]));
     }
     out += "\n| large | DEL, ms | longest wait while it moves, ms |\n|---|---:|---:|\n";
     for (kind, delete) in rows(&sizes["delete_ms"]) {
-        let wait = number(&sizes["longest_wait_ms"][&kind], 1.0, 0);
-        let _ = writeln!(out, "| {kind} | {} | {wait} |", number(&delete, 1.0, 1));
+        let wait = format_number(&sizes["longest_wait_ms"][&kind], 1.0, 0);
+        let _ = writeln!(out, "| {kind} | {} | {wait} |", format_number(&delete, 1.0, 1));
     }
     let _ = writeln!(
         out,
         "\n`python3 bench/collections-side-by-side.py`: medians of {} rounds of {} requests, and of {} calls; \
          Redis {}; {}",
         setting["rounds"],
-        number(&setting["requests"], 1.0, 0),
+        format_number(&setting["requests"], 1.0, 0),
         setting["turns"],
         text(&results["versions"]["redis"]),
-        servers_line(results),
+        format_servers(results),
     );
     out
 }
@@ -257,7 +261,7 @@ fn map_reduce(results: &Value) -> String {
     let mut out = String::from(
         "| task | program | seconds | CPU seconds | peak MiB | runs |\n|---|---|---:|---:|---:|---:|\n",
     );
-    for (task, words) in TASKS {
+    for (task, label) in TASKS {
         for (program, title) in PROGRAMS {
             let figures = &results["results"][task][program];
             if figures.is_null() {
@@ -265,10 +269,10 @@ fn map_reduce(results: &Value) -> String {
             }
             let _ = writeln!(
                 out,
-                "| {words} | {title} | {} | {} | {} | {} |",
-                number(&figures["seconds"], 1.0, 2),
-                number(&figures["cpu_seconds"], 1.0, 2),
-                number(&figures["peak_mib"], 1.0, 0),
+                "| {label} | {title} | {} | {} | {} | {} |",
+                format_number(&figures["seconds"], 1.0, 2),
+                format_number(&figures["cpu_seconds"], 1.0, 2),
+                format_number(&figures["peak_mib"], 1.0, 0),
                 figures["runs"],
             );
         }
@@ -279,7 +283,7 @@ fn map_reduce(results: &Value) -> String {
         "\n`python3 bench/mr/side-by-side.py`: medians of interleaved rounds, whole processes, input in \
          the page cache; {} of text, {} records; {}, {} cores, Linux {}; {}; commit {}.",
         text(&setting["text"]),
-        number(&setting["records"], 1.0, 0),
+        format_number(&setting["records"], 1.0, 0),
         text(&machine["cpu"]),
         machine["cpus"],
         text(&machine["kernel"]),
@@ -294,7 +298,7 @@ fn text(value: &Value) -> &str {
 }
 
 /// Formats `value * factor` with thousands separators, or a dash if the value is missing.
-fn number(value: &Value, factor: f64, digits: usize) -> String {
+fn format_number(value: &Value, factor: f64, digits: usize) -> String {
     let Some(value) = value.as_f64() else { return "–".to_string() };
     let plain = format!("{:.digits$}", value * factor);
     let (whole, rest) = plain.split_at(plain.find('.').unwrap_or(plain.len()));
@@ -314,14 +318,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn numbers_are_grouped() {
-        assert_eq!(number(&json!(1234567.4), 1.0, 0), "1,234,567");
-        assert_eq!(number(&json!(123), 1e-3, 2), "0.12");
-        assert_eq!(number(&json!(null), 1.0, 0), "–");
+    fn groups_thousands() {
+        assert_eq!(format_number(&json!(1234567.4), 1.0, 0), "1,234,567");
+        assert_eq!(format_number(&json!(123), 1e-3, 2), "0.12");
+        assert_eq!(format_number(&json!(null), 1.0, 0), "–");
     }
 
     #[test]
-    fn rows_that_we_lose_are_there_too() {
+    fn renders_baseline_rows() {
         let figures = json!({"ops_per_second": 53000.0, "p50_us": 100.0, "p99_us": 2600.0});
         let results =
             json!({"results": {"redis": {"put-64-single": figures}}, "commit": "0123456789abcdef"});
@@ -330,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn a_program_that_was_not_measured_has_no_row() {
+    fn omits_unmeasured_programs() {
         let figures = json!({"seconds": 1.234, "cpu_seconds": 2.0, "peak_mib": 10.4, "runs": 3});
         let results = json!({
             "results": {"wc": {"yardstick": figures}},
@@ -344,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn the_core_has_a_row_per_implementation() {
+    fn renders_row_per_raft_implementation() {
         let row = |name: &str, depth: u64, ns: f64| json!({"name": name, "depth": depth, "ns": ns, "allocations": 1.04});
         let rows = [row("a", 1, 1000.0), row("b", 1, 2000.0), row("a", 64, 200.0)];
         let table = raft(&json!({"rows": rows}));

@@ -77,7 +77,7 @@ fn header(out: &mut Vec<u8>, name: &str, value: &str) {
 }
 
 /// Checks that the server replies to a valid preface with a SETTINGS frame.
-pub(super) fn greets(address: SocketAddr) -> io::Result<()> {
+pub(super) fn check_handshake(address: SocketAddr) -> io::Result<()> {
     let timeout = Duration::from_secs(5);
     let mut stream = TcpStream::connect_timeout(&address, timeout)?;
     stream.set_read_timeout(Some(timeout))?;

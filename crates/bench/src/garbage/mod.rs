@@ -130,7 +130,7 @@ pub struct GarbageReport {
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Delay between closing the misbehaving connections and the final checks.
-const SETTLE: Duration = Duration::from_millis(500);
+const SETTLE_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs the test against a node. Blocks for at most `seconds_max` plus about 20 s.
 ///
@@ -160,20 +160,20 @@ pub fn run_garbage(options: &GarbageOptions) -> Result<GarbageReport, GarbageErr
             let password = options.password.as_deref();
             offenders::never_read(resp, grpc, options.unread, password, &stop)
         });
-        (report.sent, report.refused) = offenders::make_noise(resp, grpc, options, deadline);
+        (report.sent, report.refused) = offenders::send_malformed(resp, grpc, options, deadline);
         stop.store(true, Ordering::Relaxed);
         // A panic is a bug in this tool, but must still fail the test.
         match witness.join() {
-            Ok(seen) => seen.into_report(&mut report),
+            Ok(stats) => stats.into_report(&mut report),
             Err(_) => report.problems.push("the witness panicked".to_owned()),
         }
         report.rss_peak_bytes = peak.join().ok().flatten();
         report.unread_request_bytes = unread.join().unwrap_or_default();
     });
-    thread::sleep(SETTLE);
+    thread::sleep(SETTLE_DELAY);
     report.rss_after_bytes = processes::usage(&pids).map(|usage| usage.rss_bytes);
     report.seconds = start.elapsed().as_secs_f64();
-    judge(options, &pids, resp, grpc, &mut report);
+    run_final_checks(options, &pids, resp, grpc, &mut report);
     Ok(report)
 }
 
@@ -193,7 +193,7 @@ fn watch_memory(pids: &[u32], stop: &AtomicBool) -> Option<u64> {
 }
 
 /// Runs the final checks and records failures in `report.problems`.
-fn judge(
+fn run_final_checks(
     options: &GarbageOptions,
     pids: &[u32],
     resp: SocketAddr,
@@ -217,16 +217,16 @@ fn judge(
     if let Err(error) = Witness::open(resp, options.password.as_deref()) {
         problems.push(format!("RESP rejects new connections: {error}"));
     }
-    if let Err(error) = http2::greets(grpc) {
+    if let Err(error) = http2::check_handshake(grpc) {
         problems.push(format!("gRPC rejects new connections: {error}"));
     }
     if !pids.is_empty() && report.rss_after_bytes.is_none() {
         problems.push("a server process is gone".to_owned());
     }
     if let (Some(before), Some(peak)) = (report.rss_before_bytes, report.rss_peak_bytes) {
-        let grown = peak.saturating_sub(before);
-        if grown > options.rss_growth_bytes_max {
-            problems.push(format!("memory grew by {} MiB", grown >> 20));
+        let growth = peak.saturating_sub(before);
+        if growth > options.rss_growth_bytes_max {
+            problems.push(format!("memory grew by {} MiB", growth >> 20));
         }
     }
     report.problems.append(&mut problems);

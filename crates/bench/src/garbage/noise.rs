@@ -12,14 +12,14 @@ const NOISE_BYTES_MAX: u64 = 4096;
 pub(super) fn for_resp(random: &mut Random) -> Vec<u8> {
     match random.below(6) {
         0 => random_bytes(random),
-        1 => claims(random),
+        1 => bogus_lengths(random),
         2 => tokens(random),
         3 => {
             let mut bytes = request(random);
             bytes.extend(random_bytes(random));
             bytes
         }
-        _ => mutated(request(random), random),
+        _ => mutate(request(random), random),
     }
 }
 
@@ -43,7 +43,7 @@ pub(super) fn for_grpc(random: &mut Random) -> Vec<u8> {
         3 => frames(random),
         _ => {
             let message = random_bytes(random);
-            mutated(http2::call(path, &message), random)
+            mutate(http2::call(path, &message), random)
         }
     }
 }
@@ -82,7 +82,7 @@ fn request(random: &mut Random) -> Vec<u8> {
 }
 
 /// Generates RESP headers with huge or invalid lengths and a truncated body.
-fn claims(random: &mut Random) -> Vec<u8> {
+fn bogus_lengths(random: &mut Random) -> Vec<u8> {
     const COUNTS: &[&str] = &["1048576", "1000000", "2147483647", "9223372036854775807", "-1", "3"];
     const LENGTHS: &[&str] = &["16777216", "8388608", "536870912", "-1", "0", "1000000"];
     let mut pick = |from: &[&str]| from[random.below(from.len() as u64) as usize].to_owned();
@@ -115,7 +115,7 @@ fn frames(random: &mut Random) -> Vec<u8> {
 }
 
 /// Applies a few random mutations: overwrite, bit flip, delete, insert or truncate.
-fn mutated(mut bytes: Vec<u8>, random: &mut Random) -> Vec<u8> {
+fn mutate(mut bytes: Vec<u8>, random: &mut Random) -> Vec<u8> {
     for _ in 0..=random.below(5) {
         if bytes.is_empty() {
             break;

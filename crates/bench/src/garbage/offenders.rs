@@ -15,8 +15,8 @@ use crate::random::Random;
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One in this many connections briefly waits for a reply.
-const LISTEN_EVERY: u64 = 16;
-const LISTEN_TIMEOUT: Duration = Duration::from_millis(20);
+const READ_EVERY: u64 = 16;
+const READ_TIMEOUT: Duration = Duration::from_millis(20);
 
 /// Maximum request bytes sent by a client that never reads.
 const UNREAD_BYTES_MAX: u64 = 16 << 20;
@@ -30,7 +30,7 @@ fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 
 /// Opens connections that stall mid-request, alternating between the two ports.
 pub(super) fn half_open(resp: SocketAddr, grpc: SocketAddr, count: usize) -> Vec<TcpStream> {
-    const RESP_BEGINNINGS: &[&[u8]] = &[
+    const RESP_PREFIXES: &[&[u8]] = &[
         b"",
         b"*",
         b"*3\r\n$3\r\nSE",
@@ -39,7 +39,7 @@ pub(super) fn half_open(resp: SocketAddr, grpc: SocketAddr, count: usize) -> Vec
         b"ECHO \"",
         b"*2\r\n",
     ];
-    let grpc_beginnings = [
+    let grpc_prefixes = [
         Vec::new(),
         http2::PREFACE[..10].to_vec(),
         http2::opening(),
@@ -47,13 +47,13 @@ pub(super) fn half_open(resp: SocketAddr, grpc: SocketAddr, count: usize) -> Vec
     ];
     let mut open = Vec::new();
     for nth in 0..count {
-        let (address, beginning) = match nth % 2 {
-            0 => (resp, RESP_BEGINNINGS[nth / 2 % RESP_BEGINNINGS.len()]),
-            _ => (grpc, grpc_beginnings[nth / 2 % grpc_beginnings.len()].as_slice()),
+        let (address, prefix) = match nth % 2 {
+            0 => (resp, RESP_PREFIXES[nth / 2 % RESP_PREFIXES.len()]),
+            _ => (grpc, grpc_prefixes[nth / 2 % grpc_prefixes.len()].as_slice()),
         };
         // The server is allowed to refuse or close these connections.
         let Ok(mut stream) = connect(address) else { continue };
-        let _ = stream.write_all(beginning);
+        let _ = stream.write_all(prefix);
         open.push(stream);
     }
     open
@@ -97,9 +97,9 @@ fn flood(
     stream.write_all(opening).ok()?;
     let mut sent = 0;
     for _ in 0..count {
-        let over = stop.load(Ordering::Relaxed) || sent >= UNREAD_BYTES_MAX;
+        let is_done = stop.load(Ordering::Relaxed) || sent >= UNREAD_BYTES_MAX;
         // The server may apply backpressure or disconnect. Both are acceptable.
-        if over || stream.write_all(request).is_err() {
+        if is_done || stream.write_all(request).is_err() {
             break;
         }
         sent += request.len() as u64;
@@ -109,7 +109,7 @@ fn flood(
 
 /// Sends the malformed inputs, up to three per connection. Returns the number sent and the number
 /// of failed connection attempts.
-pub(super) fn make_noise(
+pub(super) fn send_malformed(
     resp: SocketAddr,
     grpc: SocketAddr,
     options: &GarbageOptions,
@@ -135,8 +135,8 @@ pub(super) fn make_noise(
                 break;
             }
         }
-        if random.below(LISTEN_EVERY) == 0 {
-            let _ = stream.set_read_timeout(Some(LISTEN_TIMEOUT));
+        if random.below(READ_EVERY) == 0 {
+            let _ = stream.set_read_timeout(Some(READ_TIMEOUT));
             let _ = stream.read(&mut [0; 1024]);
         }
     }

@@ -30,25 +30,25 @@ fn options(server: &RespServer, count: u64) -> GarbageOptions {
 }
 
 #[test]
-fn a_server_that_bears_it_has_no_problems() {
+fn healthy_server_passes() {
     let server = RespServer::start();
-    let report = run_garbage(&options(&server, 300)).expect("it serves");
+    let report = run_garbage(&options(&server, 300)).expect("a running server");
     assert_eq!(report.problems, Vec::<String>::new());
     assert_eq!((report.sent, report.half_open), (300, 20));
     assert!(report.witness_ops > 0 && report.rss_peak_bytes.is_some());
 }
 
 #[test]
-fn a_server_that_lies_is_found_out() {
+fn detects_lost_writes() {
     let server = RespServer::start();
-    server.forget_writes();
-    let report = run_garbage(&options(&server, 50)).expect("it serves");
+    server.drop_writes();
+    let report = run_garbage(&options(&server, 50)).expect("a running server");
     assert!(report.problems.iter().any(|problem| problem.contains("errors")), "{report:?}");
 }
 
 #[test]
-fn without_a_server_there_is_an_error() {
+fn fails_without_server() {
     let free = free_address().expect("a free port").to_string();
-    let error = run_garbage(&GarbageOptions::new(&free, &free, 1, 1)).expect_err("nobody is there");
+    let error = run_garbage(&GarbageOptions::new(&free, &free, 1, 1)).expect_err("no server");
     assert!(error.to_string().starts_with(&format!("cannot use {free}")), "{error}");
 }

@@ -15,10 +15,10 @@ pub(super) const BIG_KEY: &str = "garbage:big";
 const BIG_VALUE_BYTES: usize = 1 << 20;
 
 /// A key used only by the witness.
-const OWN_KEY: &str = "garbage:witness";
+const WITNESS_KEY: &str = "garbage:witness";
 
 /// Reply timeout.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Delay between rounds, so that the witness adds negligible load.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -43,9 +43,9 @@ pub(super) struct WitnessStats {
 impl Witness {
     /// Connects, authenticates and sends `PING`.
     pub(super) fn open(address: SocketAddr, password: Option<&str>) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&address, ANSWER_TIMEOUT)?;
-        stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
-        stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
+        let stream = TcpStream::connect_timeout(&address, REPLY_TIMEOUT)?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
         stream.set_nodelay(true)?;
         let (parser, input) = (ReplyParser::default(), BytesMut::new());
         let password = password.map(str::to_owned);
@@ -75,8 +75,8 @@ impl Witness {
                 Err(error) => {
                     stats.errors += 1;
                     stats.first_error.get_or_insert_with(|| error.to_string());
-                    if let Ok(again) = Self::open(self.address, self.password.as_deref()) {
-                        self = again;
+                    if let Ok(reconnected) = Self::open(self.address, self.password.as_deref()) {
+                        self = reconnected;
                     }
                 }
             }
@@ -87,8 +87,8 @@ impl Witness {
     }
 
     fn round(&mut self, value: &[u8]) -> io::Result<()> {
-        self.call(&[b"SET", OWN_KEY.as_bytes(), value])?;
-        match self.call(&[b"GET", OWN_KEY.as_bytes()])? {
+        self.call(&[b"SET", WITNESS_KEY.as_bytes(), value])?;
+        match self.call(&[b"GET", WITNESS_KEY.as_bytes()])? {
             Reply::Bulk(read) if read == value => Ok(()),
             other => Err(io::Error::other(format!("read {other:?} after writing {value:?}"))),
         }
@@ -98,7 +98,7 @@ impl Witness {
         let mut out = Vec::new();
         encode_request(&mut out, request);
         self.stream.write_all(&out)?;
-        let mut piece = [0; 16 * 1024];
+        let mut chunk = [0; 16 * 1024];
         loop {
             match self.parser.parse(&mut self.input) {
                 ReplyParse::Reply(Reply::Error(text)) => {
@@ -108,9 +108,9 @@ impl Witness {
                 ReplyParse::Invalid(error) => return Err(io::Error::other(error)),
                 ReplyParse::Incomplete => {}
             }
-            match self.stream.read(&mut piece)? {
+            match self.stream.read(&mut chunk)? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                read => self.input.extend_from_slice(&piece[..read]),
+                read => self.input.extend_from_slice(&chunk[..read]),
             }
         }
     }

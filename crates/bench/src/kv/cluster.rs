@@ -16,7 +16,7 @@ pub(crate) struct Redirect {
     pub slot: u16,
     pub address: String,
     /// True for `ASK`, which redirects only this operation and requires `ASKING`.
-    pub asks: bool,
+    pub is_ask: bool,
 }
 
 impl SlotMap {
@@ -67,9 +67,10 @@ impl SlotMap {
     }
 
     /// Returns the index of the redirect's target node. `MOVED` also updates the map.
-    pub(crate) fn learn(&mut self, redirect: &Redirect) -> usize {
+    pub(crate) fn apply_redirect(&mut self, redirect: &Redirect) -> usize {
         let node = self.node(&redirect.address);
-        if let (false, Some(slot)) = (redirect.asks, self.slots.get_mut(usize::from(redirect.slot)))
+        if let (false, Some(slot)) =
+            (redirect.is_ask, self.slots.get_mut(usize::from(redirect.slot)))
         {
             *slot = node;
         }
@@ -81,13 +82,13 @@ impl Redirect {
     /// Parses an error such as `MOVED 3999 127.0.0.1:6381`.
     pub(crate) fn parse(error: &[u8]) -> Option<Self> {
         let mut words = std::str::from_utf8(error).ok()?.split(' ');
-        let asks = match words.next()? {
+        let is_ask = match words.next()? {
             "MOVED" => false,
             "ASK" => true,
             _ => return None,
         };
         let slot = words.next()?.parse().ok()?;
-        Some(Self { slot, address: words.next()?.to_owned(), asks })
+        Some(Self { slot, address: words.next()?.to_owned(), is_ask })
     }
 }
 
@@ -101,21 +102,21 @@ mod tests {
     }
 
     #[test]
-    fn the_slot_map_routes_keys_and_follows_moves() {
+    fn routes_keys_and_follows_redirects() {
         let reply = Reply::Array(vec![range(0, 8191, "", 1), range(8192, 16383, "b", 2)]);
         let mut map = SlotMap::parse(&reply, "a").expect("complete");
         assert_eq!(map.addresses, ["a:1", "b:2"]);
         // CRC16 of "123456789" is 12739.
         assert_eq!(map.node_of(b"123456789"), 1);
         let moved = Redirect::parse(b"MOVED 12739 c:3").expect("a redirect");
-        assert_eq!(map.learn(&moved), 2);
+        assert_eq!(map.apply_redirect(&moved), 2);
         assert_eq!(map.node_of(b"123456789"), 2);
         let ask = Redirect::parse(b"ASK 12739 a:1").expect("a redirect");
-        assert_eq!((map.learn(&ask), map.node_of(b"123456789")), (0, 2));
+        assert_eq!((map.apply_redirect(&ask), map.node_of(b"123456789")), (0, 2));
     }
 
     #[test]
-    fn a_map_with_holes_is_refused() {
+    fn rejects_incomplete_slot_map() {
         assert_eq!(SlotMap::parse(&Reply::Array(vec![range(0, 100, "a", 1)]), "a"), None);
         assert_eq!(SlotMap::parse(&Reply::Array(vec![range(0, 20000, "a", 1)]), "a"), None);
         assert_eq!(SlotMap::parse(&Reply::Null, "a"), None);

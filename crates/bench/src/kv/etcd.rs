@@ -21,7 +21,7 @@ use proto::kv_client::KvClient;
 use proto::{PutRequest, RangeRequest};
 
 /// Backoff after an error, to avoid flooding a failed server.
-const ERROR_PAUSE: Duration = Duration::from_millis(20);
+const ERROR_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Opens a connection that clients may share.
 pub(crate) async fn connect(address: &str) -> Result<Channel, Error> {
@@ -85,7 +85,7 @@ async fn call(kv: &mut KvClient<Channel>, operation: Operation, value: Bytes, re
         Ok(()) => recorder.success(operation.kind, sent),
         Err(status) => {
             recorder.error(|| format!("{:?}: {}", status.code(), status.message()));
-            tokio::time::sleep(ERROR_PAUSE).await;
+            tokio::time::sleep(ERROR_BACKOFF).await;
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use super::report::StageReport;
 
 /// Scrape timeout.
-const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 const PAGE_BYTES_MAX: u64 = 8 << 20;
 
 /// Metrics from one scrape, summed over all servers.
@@ -37,7 +37,7 @@ impl Counters {
     pub(crate) async fn fetch(urls: &[String]) -> io::Result<Option<Self>> {
         let mut all = Self::default();
         for url in urls {
-            let page = tokio::time::timeout(PAGE_TIMEOUT, fetch(url)).await??;
+            let page = tokio::time::timeout(SCRAPE_TIMEOUT, fetch(url)).await??;
             all.add(&page);
         }
         Ok((all.pages > 0).then_some(all))
@@ -72,7 +72,7 @@ impl Counters {
                 let stage = self.stages.entry(label(labels, "stage")?.to_owned()).or_default();
                 *stage.entry(bound).or_default() += value;
             }
-            name => self.syncs += syncs_each(name)? * value,
+            name => self.syncs += syncs_per_increment(name)? * value,
         }
         Some(())
     }
@@ -91,22 +91,22 @@ impl Counters {
     pub(crate) fn stages_since(&self, before: &Self) -> Vec<StageReport> {
         let stages = self.stages.iter().filter_map(|(stage, buckets)| {
             let earlier = before.stages.get(stage);
-            let less = |(bound, count): (&u64, &f64)| {
+            let subtract = |(bound, count): (&u64, &f64)| {
                 (*bound, count - earlier.and_then(|all| all.get(bound)).unwrap_or(&0.0))
             };
-            let buckets: BTreeMap<u64, f64> = buckets.iter().map(less).collect();
+            let buckets: BTreeMap<u64, f64> = buckets.iter().map(subtract).collect();
             let count = *buckets.get(&UNBOUNDED)?;
             let seconds = |all: &Self| all.stage_seconds.get(stage).copied().unwrap_or_default();
-            let within = |share: f64| {
-                let found = buckets.iter().find(|(_, below)| **below >= count * share)?;
+            let quantile_us = |quantile: f64| {
+                let found = buckets.iter().find(|(_, below)| **below >= count * quantile)?;
                 (*found.0 != UNBOUNDED).then_some(*found.0 as f64 / 1e3)
             };
             (count > 0.0).then(|| StageReport {
                 stage: stage.clone(),
                 count: count as u64,
                 mean_us: (seconds(self) - seconds(before)) * 1e6 / count,
-                p50_us: within(0.5),
-                p99_us: within(0.99),
+                p50_us: quantile_us(0.5),
+                p99_us: quantile_us(0.99),
             })
         });
         stages.collect()
@@ -133,7 +133,7 @@ fn label<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
 }
 
 /// Returns the number of fsyncs per increment of a counter, or `None` if it does not count fsyncs.
-fn syncs_each(name: &str) -> Option<f64> {
+fn syncs_per_increment(name: &str) -> Option<f64> {
     match name {
         "etcd_disk_wal_fsync_duration_seconds_count" => Some(1.0),
         // An etcd backend commit syncs its data pages, then its root.
@@ -148,14 +148,14 @@ fn syncs_each(name: &str) -> Option<f64> {
 mod tests {
     use super::*;
 
-    fn of(pages: &[&str]) -> Counters {
+    fn parse(pages: &[&str]) -> Counters {
         let mut all = Counters::default();
         pages.iter().for_each(|page| all.add(page));
         all
     }
 
     #[test]
-    fn counters_of_syncs_are_summed() {
+    fn sums_sync_counters() {
         let page = "HTTP/1.0 200 OK\r\n\r\n# TYPE kontiki_log_fdatasync_total counter\n\
             kontiki_log_fdatasync_total 7\n\
             kontiki_log_fdatasync_seconds_count{node=\"1\"} 10\n\
@@ -164,22 +164,22 @@ mod tests {
             etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.1\"} 1000\n\
             etcd_disk_backend_commit_duration_seconds_count 1e3\n\
             other_total 5\n";
-        assert_eq!(of(&[page]).syncs, 7.0 + 10.0 + 100.0 + 2000.0);
-        assert_eq!(of(&[page]).bytes_written, None);
+        assert_eq!(parse(&[page]).syncs, 7.0 + 10.0 + 100.0 + 2000.0);
+        assert_eq!(parse(&[page]).bytes_written, None);
     }
 
     #[test]
-    fn bytes_written_are_those_of_a_server() {
+    fn averages_bytes_written_per_server() {
         let page = "kontiki_log_bytes_written_total 500\nkontiki_state_bytes_written_total 80\n\
             kontiki_snapshot_bytes_written_total 20\nkontiki_log_bytes_other_total 9\n";
-        let (before, after) = (of(&["", ""]), of(&[page, page]));
+        let (before, after) = (parse(&["", ""]), parse(&[page, page]));
         assert_eq!(after.bytes_written_since(&before), None);
-        let before = of(&["kontiki_log_bytes_written_total 100\n", ""]);
+        let before = parse(&["kontiki_log_bytes_written_total 100\n", ""]);
         assert_eq!(after.bytes_written_since(&before), Some(550.0));
     }
 
     #[test]
-    fn stages_are_those_since_the_first_look() {
+    fn reports_stages_since_baseline() {
         let page = |few: u32, more: u32, all: u32, sum: f64| {
             let bucket = |bound, count| {
                 format!("kontiki_stage_seconds_bucket{{le=\"{bound}\",stage=\"sync\"}} {count}\n")
@@ -191,7 +191,7 @@ mod tests {
                 bucket("+Inf", all)
             )
         };
-        let (before, after) = (of(&[&page(1, 2, 2, 0.5)]), of(&[&page(7, 11, 12, 0.51)]));
+        let (before, after) = (parse(&[&page(1, 2, 2, 0.5)]), parse(&[&page(7, 11, 12, 0.51)]));
         let found = after.stages_since(&before);
         assert_eq!(found.len(), 1);
         assert_eq!((found[0].stage.as_str(), found[0].count), ("sync", 10));

@@ -131,7 +131,7 @@ impl KvOptions {
         }
     }
 
-    pub(crate) fn fills(&self) -> bool {
+    pub(crate) fn should_fill(&self) -> bool {
         self.fill.unwrap_or(self.read_share > 0.0)
     }
 

@@ -25,7 +25,7 @@ pub struct OperationReport {
 }
 
 impl OperationReport {
-    pub(crate) fn of(latency: &Histogram<u64>, seconds: f64) -> Option<Self> {
+    pub(crate) fn from_histogram(latency: &Histogram<u64>, seconds: f64) -> Option<Self> {
         let ops = latency.len();
         let us = |nanoseconds: u64| nanoseconds as f64 / 1e3;
         (ops > 0).then(|| Self {
@@ -120,28 +120,28 @@ impl KvReport {
             let _ = writeln!(out, "{name:<28} {value:>16}");
         };
         let optional = |value: Option<f64>, digits: usize| match value {
-            Some(value) => grouped(value, digits),
+            Some(value) => format_grouped(value, digits),
             None => "-".to_owned(),
         };
         line("target", self.target.name().to_owned());
         line("clients x pipeline", format!("{} x {}", self.clients, self.pipeline));
         line("value bytes", self.value_bytes.to_string());
-        line("seconds", grouped(self.seconds, 1));
-        line("operations/s", grouped(self.ops_per_second, 0));
+        line("seconds", format_grouped(self.seconds, 1));
+        line("operations/s", format_grouped(self.ops_per_second, 0));
         for (name, report) in [("reads", &self.reads), ("writes", &self.writes)] {
             let Some(report) = report else { continue };
-            line(&format!("{name}/s"), grouped(report.ops_per_second, 0));
+            line(&format!("{name}/s"), format_grouped(report.ops_per_second, 0));
             let latencies = [
                 ("p50", report.p50_us),
                 ("p99", report.p99_us),
                 ("p99.9", report.p999_us),
                 ("max", report.max_us),
             ];
-            for (which, us) in latencies {
-                line(&format!("{name} {which}, ms"), grouped(us / 1e3, 3));
+            for (statistic, us) in latencies {
+                line(&format!("{name} {statistic}, ms"), format_grouped(us / 1e3, 3));
             }
         }
-        line("longest gap, ms", grouped(self.longest_gap_ms, 1));
+        line("longest gap, ms", format_grouped(self.longest_gap_ms, 1));
         line("errors", self.errors.to_string());
         line("ops per server CPU second", optional(self.ops_per_server_cpu_second, 0));
         line("server CPU us per op", optional(self.server_cpu_us_per_op, 1));
@@ -152,14 +152,14 @@ impl KvReport {
         line("write amplification", optional(self.write_amplification, 2));
         line("syncs/s", optional(self.syncs_per_second, 0));
         for StageReport { stage, mean_us, p50_us, p99_us, .. } in &self.stages {
-            line(&format!("stage {stage} mean, ms"), grouped(mean_us / 1e3, 3));
-            for (which, us) in [("p50", p50_us), ("p99", p99_us)] {
-                line(&format!("stage {stage} {which}, ms"), {
-                    us.map_or("-".to_owned(), |us| format!("<= {}", grouped(us / 1e3, 3)))
+            line(&format!("stage {stage} mean, ms"), format_grouped(mean_us / 1e3, 3));
+            for (statistic, us) in [("p50", p50_us), ("p99", p99_us)] {
+                line(&format!("stage {stage} {statistic}, ms"), {
+                    us.map_or("-".to_owned(), |us| format!("<= {}", format_grouped(us / 1e3, 3)))
                 });
             }
         }
-        line("generator CPU, s", grouped(self.generator_cpu_seconds, 2));
+        line("generator CPU, s", format_grouped(self.generator_cpu_seconds, 2));
         if let Some(error) = &self.first_error {
             let _ = writeln!(out, "first error: {error}");
         }
@@ -168,7 +168,7 @@ impl KvReport {
 }
 
 /// Formats a number with thousands separators.
-fn grouped(value: f64, digits: usize) -> String {
+fn format_grouped(value: f64, digits: usize) -> String {
     let plain = format!("{:.digits$}", value.abs());
     let (whole, fraction) = match plain.split_once('.') {
         Some((whole, fraction)) => (whole, format!(".{fraction}")),
@@ -189,10 +189,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_grouped() {
-        assert_eq!(grouped(0.0, 0), "0");
-        assert_eq!(grouped(999.0, 0), "999");
-        assert_eq!(grouped(1234567.891, 2), "1,234,567.89");
-        assert_eq!(grouped(-1000.0, 0), "-1,000");
+    fn groups_thousands() {
+        assert_eq!(format_grouped(0.0, 0), "0");
+        assert_eq!(format_grouped(999.0, 0), "999");
+        assert_eq!(format_grouped(1234567.891, 2), "1,234,567.89");
+        assert_eq!(format_grouped(-1000.0, 0), "-1,000");
     }
 }

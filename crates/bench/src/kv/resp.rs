@@ -17,7 +17,7 @@ use super::recorder::Recorder;
 use super::workload::{Kind, Operation, Workload, key};
 
 /// Backoff before reconnecting, to avoid flooding a failed server.
-const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Maximum redirects per operation before it counts as an error.
 const REDIRECTS_MAX: usize = 5;
@@ -76,14 +76,14 @@ impl Connection {
 }
 
 /// An in-flight operation.
-struct Sent {
+struct InFlight {
     operation: Operation,
     at: Instant,
     redirects: usize,
     /// Whether an `ASKING` reply precedes the operation's reply.
-    asks: bool,
+    is_ask: bool,
     /// Whether a `WAIT` reply follows the operation's reply.
-    waits: bool,
+    has_wait: bool,
 }
 
 /// A client's connection and queues for one node.
@@ -91,7 +91,7 @@ struct Sent {
 struct Node {
     connection: Option<Connection>,
     out: Vec<u8>,
-    sent: VecDeque<Sent>,
+    sent: VecDeque<InFlight>,
 }
 
 /// A closed-loop client: repeatedly sends a batch and awaits all replies.
@@ -104,7 +104,7 @@ pub(crate) struct Client {
     pub recorder: Rc<Recorder>,
     nodes: Vec<Node>,
     /// Redirected operations to resend, with their target node indexes.
-    redirected: Vec<(usize, Sent)>,
+    redirected: Vec<(usize, InFlight)>,
 }
 
 impl Client {
@@ -126,9 +126,9 @@ impl Client {
             for _ in 0..self.pipeline {
                 let Some(operation) = self.recorder.next(&mut self.workload) else { break };
                 let node = self.map.borrow().node_of(&key(operation.key));
-                let waits = self.wait > 0 && operation.kind == Kind::Write;
+                let has_wait = self.wait > 0 && operation.kind == Kind::Write;
                 let at = Instant::now();
-                self.queue(node, Sent { operation, at, redirects: 0, asks: false, waits });
+                self.queue(node, InFlight { operation, at, redirects: 0, is_ask: false, has_wait });
             }
             if self.nodes.iter().all(|node| node.sent.is_empty()) {
                 return;
@@ -143,12 +143,12 @@ impl Client {
         }
     }
 
-    fn queue(&mut self, node: usize, sent: Sent) {
+    fn queue(&mut self, node: usize, sent: InFlight) {
         if self.nodes.len() <= node {
             self.nodes.resize_with(node + 1, Node::default);
         }
         let node = &mut self.nodes[node];
-        if sent.asks {
+        if sent.is_ask {
             encode_request(&mut node.out, &["ASKING"]);
         }
         let key = key(sent.operation.key);
@@ -158,7 +158,7 @@ impl Client {
                 encode_request(&mut node.out, &[&b"SET"[..], &key, self.workload.value()]);
             }
         }
-        if sent.waits {
+        if sent.has_wait {
             let replicas = self.wait.to_string();
             encode_request(&mut node.out, &["WAIT", &replicas, WAIT_MILLIS]);
         }
@@ -170,13 +170,13 @@ impl Client {
         for index in 0..self.nodes.len() {
             let idle = self.nodes[index].sent.is_empty();
             if !idle && let Err(error) = self.send(index).await {
-                self.broken(index, error).await;
+                self.handle_connection_error(index, error).await;
             }
         }
         for index in 0..self.nodes.len() {
             while !self.nodes[index].sent.is_empty() {
                 if let Err(error) = self.receive(index).await {
-                    self.broken(index, error).await;
+                    self.handle_connection_error(index, error).await;
                 }
             }
         }
@@ -199,32 +199,32 @@ impl Client {
     async fn receive(&mut self, index: usize) -> io::Result<()> {
         let node = &mut self.nodes[index];
         let connection = node.connection.as_mut().ok_or(io::ErrorKind::NotConnected)?;
-        let asked = node.sent.front().is_some_and(|sent| sent.asks);
-        if asked {
+        let is_ask = node.sent.front().is_some_and(|sent| sent.is_ask);
+        if is_ask {
             connection.reply().await?;
         }
         let mut reply = connection.reply().await?;
-        if node.sent.front().is_some_and(|sent| sent.waits) {
+        if node.sent.front().is_some_and(|sent| sent.has_wait) {
             let waited = connection.reply().await?;
             let enough = matches!(waited, Reply::Integer(count) if count >= i64::from(self.wait));
             if !enough && !matches!(reply, Reply::Error(_)) {
-                reply = Reply::Error(format!("WAIT answered {waited:?}").into());
+                reply = Reply::Error(format!("WAIT returned {waited:?}").into());
             }
         }
         let Some(sent) = node.sent.pop_front() else { return Ok(()) };
         match reply {
-            Reply::Error(text) => self.refused(sent, &text),
+            Reply::Error(text) => self.handle_error_reply(sent, &text),
             _ => self.recorder.success(sent.operation.kind, sent.at),
         }
         Ok(())
     }
 
-    fn refused(&mut self, mut sent: Sent, text: &[u8]) {
+    fn handle_error_reply(&mut self, mut sent: InFlight, text: &[u8]) {
         match Redirect::parse(text) {
             Some(redirect) if sent.redirects < REDIRECTS_MAX => {
                 sent.redirects += 1;
-                sent.asks = redirect.asks;
-                let node = self.map.borrow_mut().learn(&redirect);
+                sent.is_ask = redirect.is_ask;
+                let node = self.map.borrow_mut().apply_redirect(&redirect);
                 self.redirected.push((node, sent));
             }
             _ => self.recorder.error(|| String::from_utf8_lossy(text).into_owned()),
@@ -233,12 +233,12 @@ impl Client {
 
     /// Records all in-flight operations on a failed connection as errors. The next batch
     /// reconnects.
-    async fn broken(&mut self, index: usize, error: io::Error) {
+    async fn handle_connection_error(&mut self, index: usize, error: io::Error) {
         let lost = self.nodes[index].sent.len();
         self.nodes[index] = Node::default();
         for _ in 0..lost {
             self.recorder.error(|| format!("connection: {error}"));
         }
-        tokio::time::sleep(RECONNECT_PAUSE).await;
+        tokio::time::sleep(RECONNECT_BACKOFF).await;
     }
 }

@@ -80,7 +80,7 @@ pub fn run_kv(options: &KvOptions) -> Result<KvReport, KvError> {
 
 async fn run(options: &KvOptions) -> Result<KvReport, KvError> {
     let load = Load::connect(options).await?;
-    if options.fills() {
+    if options.should_fill() {
         load.fill().await?;
     }
     load.measure().await
@@ -102,7 +102,7 @@ struct Load<'a> {
 }
 
 /// Resource usage and metrics, sampled before and after the measurement.
-struct Reading {
+struct Sample {
     servers: Option<Usage>,
     generator: Usage,
     counters: Option<Counters>,
@@ -191,26 +191,20 @@ impl<'a> Load<'a> {
         }
     }
 
-    async fn read(&self) -> Result<Reading, KvError> {
+    async fn read(&self) -> Result<Sample, KvError> {
         // Scrape first: it is slow, and process usage should be sampled close to the phase
         // boundary.
         let counters = Counters::fetch(&self.options.metrics_urls).await;
         let counters = counters.map_err(KvError::Metrics)?;
-        Ok(Reading { servers: usage(&self.pids), generator: own_usage(), counters })
+        Ok(Sample { servers: usage(&self.pids), generator: own_usage(), counters })
     }
 
-    fn report(
-        &self,
-        length: Duration,
-        gap: Duration,
-        before: &Reading,
-        after: &Reading,
-    ) -> KvReport {
+    fn report(&self, length: Duration, gap: Duration, before: &Sample, after: &Sample) -> KvReport {
         let options = self.options;
         let seconds = length.as_secs_f64().max(1e-9);
         let ops = self.recorder.ops();
         let (reads, writes) = self.recorder.counts(|reads, writes| {
-            let report = |latency| OperationReport::of(latency, seconds);
+            let report = |latency| OperationReport::from_histogram(latency, seconds);
             (report(&reads.latency), report(&writes.latency))
         });
         let servers = before.servers.zip(after.servers);

@@ -22,11 +22,11 @@ fn options(target: Target, address: String) -> KvOptions {
 }
 
 #[test]
-fn a_run_counts_its_operations() {
+fn counts_operations() {
     let server = RespServer::start();
     let mut options = options(Target::Redis, server.address());
     options.read_share = 0.5;
-    let report = run_kv(&options).expect("it serves");
+    let report = run_kv(&options).expect("a running server");
     assert_eq!((report.ops, report.errors), (500, 0));
     let (reads, writes) = (report.reads.expect("half of all"), report.writes.expect("the others"));
     assert_eq!(reads.ops + writes.ops, 500);
@@ -35,18 +35,18 @@ fn a_run_counts_its_operations() {
 }
 
 #[test]
-fn a_run_with_reads_fills_the_store_first() {
+fn fills_store_before_reading() {
     let server = RespServer::start();
     let mut options = options(Target::Kontiki, server.address());
     (options.read_share, options.pipeline) = (1.0, 8);
-    let report = run_kv(&options).expect("it serves");
+    let report = run_kv(&options).expect("a running server");
     assert_eq!((report.writes, server.len()), (None, 100));
 }
 
 #[test]
-fn the_server_is_found_and_its_cost_measured() {
+fn measures_server_resources() {
     let server = RespServer::start();
-    let report = run_kv(&options(Target::Redis, server.address())).expect("it serves");
+    let report = run_kv(&options(Target::Redis, server.address())).expect("a running server");
     // Generator and server are the same process here.
     assert!(report.server_rss_bytes.is_some_and(|bytes| bytes > 1 << 16));
     assert!(report.server_cpu_seconds.is_some());
@@ -54,23 +54,23 @@ fn the_server_is_found_and_its_cost_measured() {
 }
 
 #[test]
-fn redirections_of_a_cluster_are_followed() {
+fn follows_cluster_redirects() {
     let (old, new) = (RespServer::start(), RespServer::start());
     old.move_to(&new);
-    let report = run_kv(&options(Target::RedisCluster, old.address())).expect("it serves");
+    let report = run_kv(&options(Target::RedisCluster, old.address())).expect("a running server");
     assert_eq!((report.ops, report.errors, old.len()), (500, 0, 0));
     assert!(new.len() > 0);
 }
 
 #[test]
-fn error_replies_are_counted_and_the_first_is_kept() {
+fn counts_errors_and_keeps_first() {
     let (old, new) = (RespServer::start(), RespServer::start());
     // The servers redirect to each other, so no operation succeeds.
     old.move_to(&new);
     new.move_to(&old);
     let mut options = options(Target::Redis, old.address());
     options.seconds = Some(0.1);
-    let report = run_kv(&options).expect("it answers");
+    let report = run_kv(&options).expect("a running server");
     assert_eq!(report.ops, 0);
     assert!(report.errors > 0);
     assert!(report.first_error.is_some_and(|error| error.starts_with("MOVED")));
@@ -78,16 +78,16 @@ fn error_replies_are_counted_and_the_first_is_kept() {
 }
 
 #[test]
-fn without_a_server_there_is_an_error() {
+fn fails_without_server() {
     let address = free_address().expect("a free port").to_string();
     for target in Target::ALL {
-        let error = run_kv(&options(target, address.clone())).expect_err("nobody is there");
+        let error = run_kv(&options(target, address.clone())).expect_err("no server");
         assert!(error.to_string().starts_with(&format!("cannot use {address}")), "{error}");
     }
 }
 
 #[test]
-fn options_that_make_no_sense_are_refused() {
+fn rejects_invalid_options() {
     let check = |change: fn(&mut KvOptions)| {
         let mut options = options(Target::Redis, "127.0.0.1:1".to_owned());
         change(&mut options);
@@ -104,7 +104,7 @@ fn options_that_make_no_sense_are_refused() {
 }
 
 #[test]
-fn targets_are_read_by_name() {
+fn parses_target_names() {
     for target in Target::ALL {
         assert_eq!(target.name().parse(), Ok(target));
     }
@@ -123,20 +123,20 @@ impl Kv for Etcd {
     ) -> Result<Response<RangeResponse>, Status> {
         let RangeRequest { key, serializable } = request.into_inner();
         assert!(!serializable, "reads must be linearizable");
-        let value = self.0.lock().expect("no panic holds it").get(&key).cloned();
+        let value = self.0.lock().expect("not poisoned").get(&key).cloned();
         let kvs: Vec<KeyValue> = value.map(|value| KeyValue { key, value }).into_iter().collect();
         Ok(Response::new(RangeResponse { count: kvs.len() as i64, kvs }))
     }
 
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         let PutRequest { key, value } = request.into_inner();
-        self.0.lock().expect("no panic holds it").insert(key, value);
+        self.0.lock().expect("not poisoned").insert(key, value);
         Ok(Response::new(PutResponse {}))
     }
 }
 
 #[test]
-fn etcd_is_called_by_grpc() {
+fn drives_etcd_over_grpc() {
     let etcd = Etcd::default();
     let address = free_address().expect("a free port");
     let service = KvServer::new(etcd.clone());
@@ -149,8 +149,8 @@ fn etcd_is_called_by_grpc() {
     for pipeline in [1, 4] {
         let mut options = options(Target::Etcd, address.to_string());
         (options.read_share, options.pipeline, options.connections) = (0.5, pipeline, Some(2));
-        let report = run_kv(&options).expect("it serves");
+        let report = run_kv(&options).expect("a running server");
         assert!(report.ops >= 500 && report.errors == 0, "{report:?}");
     }
-    assert_eq!(etcd.0.lock().expect("no panic holds it").len(), 100);
+    assert_eq!(etcd.0.lock().expect("not poisoned").len(), 100);
 }

@@ -93,20 +93,20 @@ mod tests {
     }
 
     #[test]
-    fn a_key_has_sixteen_bytes() {
+    fn keys_have_sixteen_bytes() {
         assert_eq!(&key(0), b"key:000000000000");
         assert_eq!(&key(123_456), b"key:000000123456");
     }
 
     #[test]
-    fn the_same_seed_gives_the_same_operations_and_each_client_its_own() {
+    fn operations_depend_on_seed_and_client() {
         assert_eq!(operations(7, 3, 0.5), operations(7, 3, 0.5));
         assert_ne!(operations(7, 3, 0.5), operations(8, 3, 0.5));
         assert_ne!(operations(7, 3, 0.5), operations(7, 4, 0.5));
     }
 
     #[test]
-    fn the_read_share_is_kept_and_all_keys_are_used() {
+    fn respects_read_share_and_key_range() {
         let reads = |share| {
             let operations = operations(1, 0, share);
             assert!(operations.iter().all(|(_, key)| *key < 100));

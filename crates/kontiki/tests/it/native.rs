@@ -11,7 +11,7 @@ use kontiki_client::{Compare, Error, Op, OpResult, Options, Reply, Version};
 use kontiki_net::proto::kv_client::KvClient;
 use kontiki_net::proto::{CommandRequest, OpenSessionRequest, Session};
 
-use crate::support::{Cluster, folder};
+use crate::support::{Cluster, temp_dir};
 
 /// Keys that belong to three different groups.
 const KEYS: [&str; 3] = ["a", "b", "c"];
@@ -22,15 +22,15 @@ fn client(cluster: &Cluster) -> Client {
 }
 
 #[test]
-fn a_transaction_on_any_keys_takes_effect_once_though_a_node_is_killed() {
+fn transaction_applies_exactly_once_across_crash() {
     const CLIENTS: usize = 3;
     const EACH: usize = 150;
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
-    let done = AtomicUsize::new(0);
+    let completed = AtomicUsize::new(0);
     thread::scope(|scope| {
         for name in 0..CLIENTS {
-            let (client, done) = (client(&cluster), &done);
+            let (client, completed) = (client(&cluster), &completed);
             scope.spawn(move || {
                 for number in 0..EACH {
                     let value = format!("{name}.{number} ");
@@ -38,19 +38,19 @@ fn a_transaction_on_any_keys_takes_effect_once_though_a_node_is_killed() {
                     let keys = (0..3).map(|at| KEYS[(at + number) % 3]);
                     let appends =
                         keys.map(|key| Op::Append { key: key.into(), value: value.clone().into() });
-                    let results = client.transaction([], appends).expect("an answer");
+                    let results = client.transaction([], appends).expect("a reply");
                     assert_eq!(results.map(|results| results.len()), Some(3));
-                    done.fetch_add(1, Ordering::Relaxed);
+                    completed.fetch_add(1, Ordering::Relaxed);
                 }
             });
         }
-        while done.load(Ordering::Relaxed) < CLIENTS * EACH / 3 {
+        while completed.load(Ordering::Relaxed) < CLIENTS * EACH / 3 {
             thread::sleep(Duration::from_millis(5));
         }
         cluster.kill(cluster.leader(1, 1));
     });
     let client = client(&cluster);
-    let value = |key| client.get(key).expect("an answer").expect("a value").value;
+    let value = |key| client.get(key).expect("a reply").expect("a value").value;
     let [first, second, third] = KEYS.map(value);
     assert!(first == second && second == third, "not in one order");
     let text = String::from_utf8(first.to_vec()).expect("text");
@@ -62,8 +62,8 @@ fn a_transaction_on_any_keys_takes_effect_once_though_a_node_is_killed() {
 }
 
 #[test]
-fn a_transaction_compares_versions_in_all_groups() {
-    let (_root, dir) = folder();
+fn transaction_compares_versions_across_groups() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let client = client(&cluster);
     let set = |key: &str, value: &str| Op::Set {
@@ -73,52 +73,52 @@ fn a_transaction_compares_versions_in_all_groups() {
     let compare = |key: &'static str, version| Compare { key: key.into(), version };
     let absent = KEYS.map(|key| compare(key, Version::ABSENT));
     let sets = || KEYS.map(|key| set(key, "1"));
-    assert!(client.transaction(absent.clone(), sets()).expect("an answer").is_some());
+    assert!(client.transaction(absent.clone(), sets()).expect("a reply").is_some());
     assert_eq!(client.transaction(absent, sets()), Ok(None), "they are there");
     let present =
-        KEYS.map(|key| compare(key, client.get(key).expect("an answer").expect("a value").version));
+        KEYS.map(|key| compare(key, client.get(key).expect("a reply").expect("a value").version));
     let gets = KEYS.map(|key| Op::Get { key: key.into() });
-    let found = client.transaction(present.clone(), gets).expect("an answer").expect("unchanged");
+    let found = client.transaction(present.clone(), gets).expect("a reply").expect("unchanged");
     for (result, expected) in found.iter().zip(&present) {
         let OpResult::Get(Some(found)) = result else { panic!("{result:?}") };
         assert_eq!((&found.value[..], found.version), (&b"1"[..], expected.version));
     }
-    client.set("b", "2").expect("an answer");
+    client.set("b", "2").expect("a reply");
     assert_eq!(client.transaction(present, [set("a", "3")]), Ok(None));
-    assert_eq!(client.get("a").expect("an answer").expect("a value").value, "1");
+    assert_eq!(client.get("a").expect("a reply").expect("a value").value, "1");
 }
 
 #[test]
-fn commands_on_all_types_take_effect_once_and_say_what_is_wrong() {
-    let (_root, dir) = folder();
+fn commands_return_typed_replies_and_errors() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let client = client(&cluster);
     let command = |args: &[&str]| client.command(args);
     let text = |text: &'static str| Reply::Text(text.into());
-    let done = |args: &[&str]| command(args).expect("an answer");
-    assert_eq!(done(&["HSET", "h", "name", "Ada", "age", "36"]), Reply::Integer(2));
-    assert_eq!(done(&["hget", "h", "name"]), text("Ada"));
-    assert_eq!(done(&["HGET", "h", "none"]), Reply::Nil);
+    let run = |args: &[&str]| command(args).expect("a reply");
+    assert_eq!(run(&["HSET", "h", "name", "Ada", "age", "36"]), Reply::Integer(2));
+    assert_eq!(run(&["hget", "h", "name"]), text("Ada"));
+    assert_eq!(run(&["HGET", "h", "none"]), Reply::Nil);
     let fields = [(text("age"), text("36")), (text("name"), text("Ada"))];
-    let Reply::Map(mut found) = done(&["HGETALL", "h"]) else { panic!("no map") };
+    let Reply::Map(mut found) = run(&["HGETALL", "h"]) else { panic!("no map") };
     found.sort_by_key(|(name, _)| name.text().cloned());
     assert_eq!(found, fields);
-    assert_eq!(done(&["ZADD", "z", "1.5", "one", "2", "two"]), Reply::Integer(2));
-    assert_eq!(done(&["ZSCORE", "z", "one"]), Reply::Number(1.5));
+    assert_eq!(run(&["ZADD", "z", "1.5", "one", "2", "two"]), Reply::Integer(2));
+    assert_eq!(run(&["ZSCORE", "z", "one"]), Reply::Number(1.5));
     let pair = |name, score| Reply::List(vec![text(name), Reply::Number(score)]);
     let members = Reply::List(vec![pair("one", 1.5), pair("two", 2.0)]);
-    assert_eq!(done(&["ZRANGE", "z", "0", "-1", "WITHSCORES"]), members);
-    assert_eq!(done(&["SET", "s", "1", "EX", "100"]), text("OK"));
+    assert_eq!(run(&["ZRANGE", "z", "0", "-1", "WITHSCORES"]), members);
+    assert_eq!(run(&["SET", "s", "1", "EX", "100"]), text("OK"));
     // Cross-group writes and reads.
-    assert_eq!(done(&["MSET", "a", "1", "b", "2", "c", "3"]), text("OK"));
-    assert_eq!(done(&["MGET", "a", "b", "c"]), Reply::List(vec![text("1"), text("2"), text("3")]));
-    done(&["SADD", "one", "x", "y"]);
-    done(&["SADD", "other", "y", "z"]);
-    assert_eq!(done(&["SINTER", "one", "other"]), Reply::List(vec![text("y")]));
-    assert_eq!(done(&["RENAME", "one", "another"]), text("OK"));
-    assert_eq!(done(&["LPOP", "nothing"]), Reply::Nil);
-    assert_eq!(done(&["BLPOP", "nothing", "5"]), Reply::Nil, "it does not wait");
-    for (args, why) in [
+    assert_eq!(run(&["MSET", "a", "1", "b", "2", "c", "3"]), text("OK"));
+    assert_eq!(run(&["MGET", "a", "b", "c"]), Reply::List(vec![text("1"), text("2"), text("3")]));
+    run(&["SADD", "one", "x", "y"]);
+    run(&["SADD", "other", "y", "z"]);
+    assert_eq!(run(&["SINTER", "one", "other"]), Reply::List(vec![text("y")]));
+    assert_eq!(run(&["RENAME", "one", "another"]), text("OK"));
+    assert_eq!(run(&["LPOP", "nothing"]), Reply::Nil);
+    assert_eq!(run(&["BLPOP", "nothing", "5"]), Reply::Nil, "it does not wait");
+    for (args, reason) in [
         (&["HSET", "a", "field", "value"][..], "WRONGTYPE"),
         (&["HGET", "h"], "wrong number of arguments"),
         (&["NONE"], "unknown command"),
@@ -128,50 +128,52 @@ fn commands_on_all_types_take_effect_once_and_say_what_is_wrong() {
         (&[], "no name"),
     ] {
         match command(args) {
-            Err(Error::NotApplied { message, .. }) => assert!(message.contains(why), "{message}"),
+            Err(Error::NotApplied { message, .. }) => {
+                assert!(message.contains(reason), "{message}")
+            }
             other => panic!("{args:?}: {other:?}"),
         }
     }
     // A 9 MB list is returned in parts.
     let element = "x".repeat(3_000_000);
     for _ in 0..3 {
-        done(&["RPUSH", "list", &element]);
+        run(&["RPUSH", "list", &element]);
     }
-    let refused = command(&["LRANGE", "list", "0", "-1"]).expect_err("it is too large");
-    assert!(refused.to_string().contains("a smaller range"), "{refused}");
-    assert!(matches!(done(&["LRANGE", "list", "0", "1"]), Reply::List(parts) if parts.len() == 2));
+    let error = command(&["LRANGE", "list", "0", "-1"]).expect_err("it is too large");
+    assert!(error.to_string().contains("a smaller range"), "{error}");
+    assert!(matches!(run(&["LRANGE", "list", "0", "1"]), Reply::List(parts) if parts.len() == 2));
 }
 
 /// Backups and MapReduce jobs read these views.
 #[test]
-fn views_of_all_groups_have_each_transaction_whole() {
-    const LOOKS: usize = 15;
-    let (_root, dir) = folder();
+fn views_are_transactionally_consistent() {
+    const ATTEMPTS: usize = 15;
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
-    let is_over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     let written = AtomicUsize::new(0);
     thread::scope(|scope| {
         for first in 0..3 {
-            let (client, is_over, written) = (client(&cluster), &is_over, &written);
+            let (client, is_done, written) = (client(&cluster), &is_done, &written);
             scope.spawn(move || {
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     let number = written.fetch_add(1, Ordering::Relaxed).to_string();
                     let keys = (0..3).map(|at| KEYS[(at + first) % 3]);
                     let sets = keys.map(|key| Op::set(key, &number));
-                    client.transaction([], sets).expect("an answer");
+                    client.transaction([], sets).expect("a reply");
                 }
             });
         }
-        let (mut seen, mut whole) = (BTreeSet::new(), 0);
-        for _ in 0..LOOKS {
-            let (values, is_whole) = values_in_views(&cluster);
-            whole += usize::from(is_whole);
-            assert!(!is_whole || values.len() <= 1, "of different transactions: {values:?}");
+        let (mut seen, mut consistent) = (BTreeSet::new(), 0);
+        for _ in 0..ATTEMPTS {
+            let (values, is_consistent) = values_in_views(&cluster);
+            consistent += usize::from(is_consistent);
+            assert!(!is_consistent || values.len() <= 1, "of different transactions: {values:?}");
             seen.extend(values);
         }
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
         assert!(seen.len() > 1, "nothing was written meanwhile");
-        assert!(whole > 0, "the store never came to rest");
+        assert!(consistent > 0, "no view was transactionally consistent");
     });
 }
 
@@ -198,27 +200,27 @@ fn values_in_views(cluster: &Cluster) -> (BTreeSet<Vec<u8>>, bool) {
 
 /// A client that gets no reply retries its write with the same request id.
 #[test]
-fn a_command_that_chooses_chooses_once() {
-    let (_root, dir) = folder();
+fn retried_random_command_returns_same_reply() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
     let client = client(&cluster);
     let members: Vec<String> = (0..1000).map(|number| number.to_string()).collect();
     let words = ["SADD", "set"].into_iter().chain(members.iter().map(String::as_str));
-    client.command(words).expect("an answer");
+    client.command(words).expect("a reply");
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let replies = runtime.expect("a runtime").block_on(async {
         let address = &cluster.nodes[0].grpc;
         let channel = kontiki_net::connect(address, None, None, Duration::from_secs(10)).await;
         let mut kv = KvClient::new(channel.expect("a channel"));
-        let opened = kv.open_session(OpenSessionRequest {}).await.expect("an answer").into_inner();
+        let opened = kv.open_session(OpenSessionRequest {}).await.expect("a reply").into_inner();
         let deadline_ms = opened.log_time_ms + 60_000;
         let client_id = Bytes::from_static(&[7; 20]);
         let session = Some(Session { client_id, seq: 1, low: 1, deadline_ms });
         let request = CommandRequest { session, args: vec!["SPOP".into(), "set".into()] };
         let mut replies = Vec::new();
         for _ in 0..3 {
-            let answer = kv.command(request.clone()).await.expect("an answer");
-            replies.push(answer.into_inner().reply);
+            let response = kv.command(request.clone()).await.expect("a reply");
+            replies.push(response.into_inner().reply);
         }
         replies
     });
@@ -226,13 +228,13 @@ fn a_command_that_chooses_chooses_once() {
         replies[0].is_some() && replies.iter().all(|reply| *reply == replies[0]),
         "{replies:?}"
     );
-    assert_eq!(client.command(["SCARD", "set"]).expect("an answer"), Reply::Integer(999));
+    assert_eq!(client.command(["SCARD", "set"]).expect("a reply"), Reply::Integer(999));
 }
 
 #[test]
-fn an_operation_that_fails_in_a_batch_is_reported() {
-    let (_root, dir) = folder();
-    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+fn batch_reports_failed_operation() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
     cluster.client(0).text(&["RPUSH", "{a}list", "x"]);
     let append = |key: &'static str| Op::Append { key: key.into(), value: "y".into() };
     let error =

@@ -3,8 +3,8 @@
 use anyhow::Result;
 
 use crate::acceptance::runners::process_test;
-use crate::acceptance::{Context, Figures};
+use crate::acceptance::{Context, Measurements};
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     process_test::run(context, &["backup::a_backup_under_load"])
 }

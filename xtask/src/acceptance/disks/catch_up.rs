@@ -13,133 +13,139 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::dataset::{Data, fill, key, value};
-use crate::acceptance::metrics::Counters;
-use crate::acceptance::moves::shards::cluster_command_within;
-use crate::acceptance::{Context, Figures, wait};
+use crate::acceptance::dataset::{Dataset, fill, key, value};
+use crate::acceptance::metrics::Scrape;
+use crate::acceptance::moves::shards::cluster_command_with_timeout;
+use crate::acceptance::{Context, Measurements, wait};
 
 const VALUE_BYTES: usize = 1024;
 /// Number of clients writing during catch-up, and their pipeline depth.
 const WRITERS: usize = 4;
 const BATCH: usize = 16;
-const BREAKS: u64 = 3;
+const INTERRUPTIONS: u64 = 3;
 /// Percentage of the data transferred between interruptions.
-const STEP: u64 = 15;
+const STEP_PERCENT: u64 = 15;
 /// Maximum received bytes that a kill may lose: one partial block. Bytes that arrive after the last
 /// poll only raise the resume offset.
-const BLOCK: u64 = 64 << 10;
+const BLOCK_BYTES: u64 = 64 << 10;
 /// Minimum write throughput during the transfer, relative to normal.
-const RATE_LEAST: f64 = 0.7;
-const PATIENCE: Duration = Duration::from_secs(180);
+const RATE_MIN: f64 = 0.7;
+const TIMEOUT: Duration = Duration::from_secs(180);
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    let data = Data { keys: context.amount(1 << 20, 12_000), value_bytes: VALUE_BYTES };
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    let data = Dataset { keys: context.scaled(1 << 20, 12_000), value_bytes: VALUE_BYTES };
     let bytes = data.keys * VALUE_BYTES as u64;
-    let keep = context.amount("64MiB", "1MiB");
+    let keep = context.scaled("64MiB", "1MiB");
     let environment = [
-        ("KONTIKI_SEGMENT_BYTES", context.amount("64MiB", "2MiB")),
+        ("KONTIKI_SEGMENT_BYTES", context.scaled("64MiB", "2MiB")),
         ("KONTIKI_ENTRY_BYTES_MAX", "1MiB"),
-        ("KONTIKI_SNAPSHOT_CHUNK_BYTES", context.amount("1MiB", "256KiB")),
+        ("KONTIKI_SNAPSHOT_CHUNK_BYTES", context.scaled("1MiB", "256KiB")),
         // Throttle the transfer so that it can be interrupted midway.
-        ("KONTIKI_SNAPSHOT_RATE", context.amount("32MiB", "8MiB")),
+        ("KONTIKI_SNAPSHOT_RATE", context.scaled("32MiB", "8MiB")),
         ("KONTIKI_LOG_LEVEL", "info"),
     ];
     let mut cluster = Cluster::start_with(context, &["--log-keep", keep], &environment)?;
     let leader = cluster.leader(0)?;
-    let (behind, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    cluster.kill(behind)?;
-    let known = last_index(&cluster, leader)?;
+    let (lagging, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.kill(lagging)?;
+    let follower_index = last_index(&cluster, leader)?;
     let alive = [cluster.nodes()[leader].resp, cluster.nodes()[other].resp];
     fill(&alive, data)?;
-    wait::until("the log that the follower lacks to be gone", PATIENCE, || {
-        let first = Counters::of(&cluster, leader)?.get("raft_first_index{group=\"1\"}");
-        Ok((first > known).then_some(()))
+    wait::until("log compaction past the follower's index", TIMEOUT, || {
+        let first = Scrape::fetch(&cluster, leader)?.get("raft_first_index{group=\"1\"}");
+        Ok((first > follower_index).then_some(()))
     })?;
 
     let writers = Writers::start(&alive, data);
-    let look = Duration::from_secs(context.amount(20, 1));
-    let two = writers.rate_over(look)?;
-    let (begun, before) = (Instant::now(), writers.count());
-    cluster.restart(context, behind)?;
+    let window = Duration::from_secs(context.scaled(20, 1));
+    let two_node_rate = writers.rate_over(window)?;
+    let (start, before) = (Instant::now(), writers.count());
+    cluster.restart(context, lagging)?;
     let mut resumed = Vec::new();
-    for round in 1..=BREAKS {
-        let there = await_arrived(&cluster, behind, bytes * round * STEP / 100)?;
-        cluster.kill(behind)?;
-        cluster.restart(context, behind)?;
-        let again = wait::until("the transfer to be taken up", PATIENCE, || {
+    for round in 1..=INTERRUPTIONS {
+        let received_bytes =
+            await_snapshot_bytes(&cluster, lagging, bytes * round * STEP_PERCENT / 100)?;
+        cluster.kill(lagging)?;
+        cluster.restart(context, lagging)?;
+        let resume_offset = wait::until("the transfer to resume", TIMEOUT, || {
             // The node may not be listening yet.
-            let Ok(page) = Counters::of(&cluster, behind) else { return Ok(None) };
-            let again = page.get("snapshot_bytes_resumed_total") as u64;
-            let began_again = again == 0 && page.get("snapshot_bytes_received_total") > 0.0;
-            ensure!(!began_again, "the transfer began again after {there} bytes");
-            Ok((again > 0).then_some(again))
+            let Ok(metrics) = Scrape::fetch(&cluster, lagging) else { return Ok(None) };
+            let resume_offset = metrics.get("snapshot_bytes_resumed_total") as u64;
+            let restarted =
+                resume_offset == 0 && metrics.get("snapshot_bytes_received_total") > 0.0;
+            ensure!(!restarted, "the transfer restarted after {received_bytes} bytes");
+            Ok((resume_offset > 0).then_some(resume_offset))
         })?;
-        ensure!(again + BLOCK >= there, "taken up at {again}, where {there} had arrived");
-        println!("broken after {there} bytes, taken up at {again}");
-        resumed.push(again);
+        ensure!(
+            resume_offset + BLOCK_BYTES >= received_bytes,
+            "resumed at {resume_offset} after receiving {received_bytes} bytes"
+        );
+        println!("interrupted after {received_bytes} bytes, resumed at {resume_offset}");
+        resumed.push(resume_offset);
     }
     // Wait for progress beyond the last resume offset.
-    let there = await_arrived(&cluster, behind, bytes * (BREAKS + 1) * STEP / 100)?;
-    let during = (writers.count() - before) as f64 / begun.elapsed().as_secs_f64();
+    let received_bytes =
+        await_snapshot_bytes(&cluster, lagging, bytes * (INTERRUPTIONS + 1) * STEP_PERCENT / 100)?;
+    let transfer_rate = (writers.count() - before) as f64 / start.elapsed().as_secs_f64();
 
     let id = cluster.nodes()[other].id.to_string();
-    cluster_command_within(context, &cluster, leader, &["transfer", "--to", &id], PATIENCE)?;
+    cluster_command_with_timeout(context, &cluster, leader, &["transfer", "--to", &id], TIMEOUT)?;
     // Include the concurrent writes, so that the goal is past every snapshot started so far.
-    let goal = last_index(&cluster, leader)?;
-    await_applied(&cluster, behind, goal)?;
-    let took = begun.elapsed().as_secs_f64();
-    let received = Counters::of(&cluster, behind)?.get("snapshot_bytes_received_total") as u64;
+    let target_index = last_index(&cluster, leader)?;
+    await_applied(&cluster, lagging, target_index)?;
+    let seconds = start.elapsed().as_secs_f64();
+    let received = Scrape::fetch(&cluster, lagging)?.get("snapshot_bytes_received_total") as u64;
     // Baseline: all three nodes replicate every write.
-    let three = writers.rate_over(look)?;
+    let three_node_rate = writers.rate_over(window)?;
     let latest = writers.stop()?;
-    await_applied(&cluster, behind, last_index(&cluster, other)?)?;
+    await_applied(&cluster, lagging, last_index(&cluster, other)?)?;
     println!(
-        "writes/s: {two:.0} of two nodes, {during:.0} during the transfer, {three:.0} of all three; \
-         caught up after {took:.1} s"
+        "writes/s: {two_node_rate:.0} of two nodes, {transfer_rate:.0} during the transfer, {three_node_rate:.0} of all three; \
+         caught up after {seconds:.1} s"
     );
-    let id = cluster.nodes()[behind].id.to_string();
-    cluster_command_within(context, &cluster, other, &["transfer", "--to", &id], PATIENCE)?;
-    wait::until("the node that caught up to lead", PATIENCE, || {
-        Ok((cluster.leader(behind)? == behind).then_some(()))
+    let id = cluster.nodes()[lagging].id.to_string();
+    cluster_command_with_timeout(context, &cluster, other, &["transfer", "--to", &id], TIMEOUT)?;
+    wait::until("the node that caught up to lead", TIMEOUT, || {
+        Ok((cluster.leader(lagging)? == lagging).then_some(()))
     })?;
-    verify(&mut cluster.client(behind)?, data, &latest)?;
+    verify(&mut cluster.client(lagging)?, data, &latest)?;
     cluster.stop()?;
-    let rate = during / three;
+    let rate = transfer_rate / three_node_rate;
     ensure!(
-        context.small || rate >= RATE_LEAST,
-        "writes went on at {rate:.2} of their rate during the transfer"
+        context.small || rate >= RATE_MIN,
+        "write throughput fell to {rate:.2} of normal during the transfer"
     );
-    Ok(Figures::from_iter([
+    Ok(Measurements::from_iter([
         ("payload_bytes".to_string(), bytes.into()),
         ("taken_up_at_bytes".to_string(), resumed.into()),
-        ("arrived_before_the_change_of_leader".to_string(), there.into()),
+        ("arrived_before_the_change_of_leader".to_string(), received_bytes.into()),
         ("arrived_in_the_last_life".to_string(), received.into()),
-        ("seconds_to_catch_up".to_string(), took.into()),
-        ("writes_per_second_of_two".to_string(), two.into()),
-        ("writes_per_second_during".to_string(), during.into()),
-        ("writes_per_second_of_three".to_string(), three.into()),
+        ("seconds_to_catch_up".to_string(), seconds.into()),
+        ("writes_per_second_of_two".to_string(), two_node_rate.into()),
+        ("writes_per_second_during".to_string(), transfer_rate.into()),
+        ("writes_per_second_of_three".to_string(), three_node_rate.into()),
         ("rate_during".to_string(), rate.into()),
     ]))
 }
 
 fn last_index(cluster: &Cluster, node: usize) -> Result<f64> {
-    Ok(Counters::of(cluster, node)?.get("raft_last_index{group=\"1\"}"))
+    Ok(Scrape::fetch(cluster, node)?.get("raft_last_index{group=\"1\"}"))
 }
 
 fn await_applied(cluster: &Cluster, node: usize, index: f64) -> Result<()> {
-    wait::until("the follower to have caught up", PATIENCE, || {
-        let applied = Counters::of(cluster, node)?.get("raft_applied_index{group=\"1\"}");
+    wait::until("the follower to have caught up", TIMEOUT, || {
+        let applied = Scrape::fetch(cluster, node)?.get("raft_applied_index{group=\"1\"}");
         Ok((applied >= index).then_some(()))
     })
 }
 
 /// Waits until the node has at least `bytes` of a snapshot, and returns the actual count.
-fn await_arrived(cluster: &Cluster, node: usize, bytes: u64) -> Result<u64> {
-    wait::until("a part of the snapshot to arrive", PATIENCE, || {
-        let Ok(page) = Counters::of(cluster, node) else { return Ok(None) };
-        let there =
-            page.get("snapshot_bytes_received_total") + page.get("snapshot_bytes_resumed_total");
-        Ok((there as u64 >= bytes).then_some(there as u64))
+fn await_snapshot_bytes(cluster: &Cluster, node: usize, bytes: u64) -> Result<u64> {
+    wait::until("a part of the snapshot to arrive", TIMEOUT, || {
+        let Ok(metrics) = Scrape::fetch(cluster, node) else { return Ok(None) };
+        let received_bytes = metrics.get("snapshot_bytes_received_total")
+            + metrics.get("snapshot_bytes_resumed_total");
+        Ok((received_bytes as u64 >= bytes).then_some(received_bytes as u64))
     })
 }
 
@@ -154,7 +160,7 @@ struct Writers {
 }
 
 impl Writers {
-    fn start(nodes: &[SocketAddr], data: Data) -> Writers {
+    fn start(nodes: &[SocketAddr], data: Dataset) -> Writers {
         let (stop, count) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
         let clients = (0..WRITERS).map(|client| {
             let (address, stop) = (nodes[client % nodes.len()], Arc::clone(&stop));
@@ -172,11 +178,11 @@ impl Writers {
 
     /// Measures writes per second over the next `time`.
     fn rate_over(&self, time: Duration) -> Result<f64> {
-        let (begun, before) = (Instant::now(), self.count());
-        wait::let_pass(time);
-        let rate = (self.count() - before) as f64 / begun.elapsed().as_secs_f64();
+        let (start, before) = (Instant::now(), self.count());
+        wait::sleep(time);
+        let rate = (self.count() - before) as f64 / start.elapsed().as_secs_f64();
         let ended = self.clients.iter().any(JoinHandle::is_finished);
-        ensure!(rate > 0.0 && !ended, "a writer has ended, or none gets an answer");
+        ensure!(rate > 0.0 && !ended, "a writer exited, or no write completed");
         Ok(rate)
     }
 
@@ -199,13 +205,13 @@ impl Drop for Writers {
 fn overwrite(
     client: u64,
     address: SocketAddr,
-    data: Data,
+    data: Dataset,
     stop: &AtomicBool,
     count: &AtomicU64,
 ) -> Result<Rounds> {
     let mut connection = Client::connect(address)?;
-    let own = (client..data.keys).step_by(WRITERS).take(1000);
-    let mut latest: Rounds = own.map(|number| (number, 0)).collect();
+    let keys = (client..data.keys).step_by(WRITERS).take(1000);
+    let mut latest: Rounds = keys.map(|number| (number, 0)).collect();
     for round in 1.. {
         for batch in latest.chunks_mut(BATCH) {
             if stop.load(Ordering::Relaxed) {
@@ -213,13 +219,13 @@ fn overwrite(
             }
             for (number, last) in batch.iter_mut() {
                 *last = round;
-                let (key, value) = (key(*number), later_value(*number, round));
+                let (key, value) = (key(*number), value_at_round(*number, round));
                 connection.queue(&[b"SET", key.as_bytes(), &value]);
             }
             connection.flush()?;
             for (number, _) in batch.iter() {
                 let reply = connection.read_reply().context("a writer's reply")?;
-                ensure!(reply.is_ok(), "SET of key {number} answered {reply:?}");
+                ensure!(reply.is_ok(), "SET of key {number} returned {reply:?}");
             }
             count.fetch_add(batch.len() as u64, Ordering::Relaxed);
         }
@@ -228,7 +234,7 @@ fn overwrite(
 }
 
 /// Returns a key's value in `round`. Round 0 is the initial fill.
-fn later_value(number: u64, round: u64) -> Vec<u8> {
+fn value_at_round(number: u64, round: u64) -> Vec<u8> {
     match round {
         0 => value(number, VALUE_BYTES),
         round => value(number << 32 | round, VALUE_BYTES),
@@ -236,7 +242,7 @@ fn later_value(number: u64, round: u64) -> Vec<u8> {
 }
 
 /// Verifies all overwritten keys and a sample of the rest.
-fn verify(client: &mut Client, data: Data, latest: &Rounds) -> Result<()> {
+fn verify(client: &mut Client, data: Dataset, latest: &Rounds) -> Result<()> {
     let overwritten: std::collections::BTreeMap<u64, u64> = latest.iter().copied().collect();
     let samples = (0..data.keys).step_by((data.keys / 2000).max(1) as usize);
     let rest = samples.filter(|number| !overwritten.contains_key(number)).map(|number| (number, 0));
@@ -249,8 +255,8 @@ fn verify(client: &mut Client, data: Data, latest: &Rounds) -> Result<()> {
         for &(number, round) in batch {
             let found = client.read_reply()?;
             ensure!(
-                found == Reply::Bulk(later_value(number, round)),
-                "key {number} is not as of round {round}"
+                found == Reply::Bulk(value_at_round(number, round)),
+                "key {number} lacks the value of round {round}"
             );
         }
     }

@@ -17,67 +17,67 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::metrics::Counters;
-use crate::acceptance::{Context, Figures, wait};
+use crate::acceptance::metrics::Scrape;
+use crate::acceptance::{Context, Measurements, wait};
 use crate::program::Program;
 
 /// Value size. Keys are 16 bytes.
 const VALUE_BYTES: u64 = 128;
 const FEW_KEYS: u64 = 10_000;
 /// Environment variable that overrides the key count.
-const KEYS: &str = "KONTIKI_LARGE_KEYS";
+const KEYS_VARIABLE: &str = "KONTIKI_LARGE_KEYS";
 /// Minimum read throughput relative to the small data set.
-const RATE_LEAST: f64 = 0.5;
+const RATE_MIN: f64 = 0.5;
 /// Number of interleaved measurement rounds.
 const ROUNDS: usize = 3;
 /// Maximum peak RSS relative to the memory setting.
-const RSS_MOST: f64 = 1.25;
+const RSS_FACTOR_MAX: f64 = 1.25;
 /// Cgroup limit relative to the memory setting: 640 MiB for 512 MiB.
-const CGROUP_MORE: f64 = 1.25;
-const LIMIT: Duration = Duration::from_secs(80 * 60);
+const CGROUP_FACTOR: f64 = 1.25;
+const TIMEOUT: Duration = Duration::from_secs(80 * 60);
 /// Idle time after which compaction counts as finished. Nodes wait ten seconds before their final
 /// compactions.
-const QUIET: Duration = Duration::from_secs(15);
+const COMPACTION_IDLE_TIME: Duration = Duration::from_secs(15);
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    let keys = match std::env::var(KEYS) {
-        Ok(keys) => keys.parse().with_context(|| format!("{KEYS}={keys}"))?,
-        Err(_) => context.amount(20_000_000, 60_000),
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    let keys = match std::env::var(KEYS_VARIABLE) {
+        Ok(keys) => keys.parse().with_context(|| format!("{KEYS_VARIABLE}={keys}"))?,
+        Err(_) => context.scaled(20_000_000, 60_000),
     };
-    let memory: u64 = context.amount(512, 128) << 20;
-    let mut figures = Figures::new();
-    figures.insert("keys".to_string(), keys.into());
-    figures.insert("payload_bytes".to_string(), (keys * VALUE_BYTES).into());
-    figures.insert("memory_setting_bytes".to_string(), memory.into());
-    let alone = measure(context, keys, memory, None)?;
+    let memory: u64 = context.scaled(512, 128) << 20;
+    let mut measurements = Measurements::new();
+    measurements.insert("keys".to_string(), keys.into());
+    measurements.insert("payload_bytes".to_string(), (keys * VALUE_BYTES).into());
+    measurements.insert("memory_setting_bytes".to_string(), memory.into());
+    let unconfined = measure(context, keys, memory, None)?;
     std::fs::remove_dir_all(context.scratch.join("data"))?;
-    let limit = (memory as f64 * CGROUP_MORE) as u64;
-    let inside = match Cgroups::new(limit) {
+    let limit = (memory as f64 * CGROUP_FACTOR) as u64;
+    let confined = match Cgroups::new(limit) {
         Ok(cgroups) => measure(context, keys, memory, Some(&cgroups))?,
         Err(error) => json!(format!("not possible here: {error:#}")),
     };
-    println!("in cgroups: {inside}");
-    for part in [&alone, &inside] {
-        judge(context, part, memory)?;
+    println!("in cgroups: {confined}");
+    for part in [&unconfined, &confined] {
+        check_results(context, part, memory)?;
     }
-    figures.insert("with all of the page cache".to_string(), alone);
-    figures.insert(format!("in a cgroup of {} MiB a node", limit >> 20), inside);
-    Ok(figures)
+    measurements.insert("with all of the page cache".to_string(), unconfined);
+    measurements.insert(format!("in a cgroup of {} MiB a node", limit >> 20), confined);
+    Ok(measurements)
 }
 
 /// Checks the measurements against the thresholds.
-fn judge(context: &Context, part: &Value, memory: u64) -> Result<()> {
+fn check_results(context: &Context, part: &Value, memory: u64) -> Result<()> {
     let peaks = part["peak_rss_bytes"].as_array().into_iter().flatten();
-    let most = peaks.filter_map(Value::as_u64).max().unwrap_or_default();
+    let peak = peaks.filter_map(Value::as_u64).max().unwrap_or_default();
     ensure!(
-        most as f64 <= memory as f64 * RSS_MOST,
+        peak as f64 <= memory as f64 * RSS_FACTOR_MAX,
         "a node took {} MiB where {} MiB are set",
-        most >> 20,
+        peak >> 20,
         memory >> 20
     );
     let share = part["share"].as_f64();
     ensure!(
-        context.small || share.is_none_or(|share| share >= RATE_LEAST),
+        context.small || share.is_none_or(|share| share >= RATE_MIN),
         "random reads have {:.2} of the rate with few keys",
         share.unwrap_or_default()
     );
@@ -89,25 +89,25 @@ fn measure(context: &Context, keys: u64, memory: u64, cgroups: Option<&Cgroups>)
     let cluster = Cluster::start_with(context, &["--groups", "3", "--memory", &setting], &[])?;
     if let Some(cgroups) = cgroups {
         for node in cluster.nodes() {
-            cgroups.put(node.id, node.pid)?;
+            cgroups.attach(node.id, node.pid)?;
         }
     }
     let bench = Bench::new(context, &cluster);
     let few_keys = FEW_KEYS.min(keys);
     let fill_seconds = |keys: u64| -> Result<f64> {
-        let begun = Instant::now();
-        bench.run(&MANY, keys, &["--warm-up", "0", "--ops", "1"])?;
-        Ok(begun.elapsed().as_secs_f64())
+        let start = Instant::now();
+        bench.run(&PIPELINED, keys, &["--warm-up", "0", "--ops", "1"])?;
+        Ok(start.elapsed().as_secs_f64())
     };
     fill_seconds(few_keys)?;
-    let little = bench.reads(&SINGLE, few_keys)?;
+    let baseline = bench.reads(&UNPIPELINED, few_keys)?;
     let loaded = fill_seconds(keys)?;
     println!("{keys} keys written in {loaded:.0} s");
-    let at_once = bench.reads(&SINGLE, keys)?;
-    let merged = if context.small { 0.0 } else { await_merges(&cluster)? };
-    bench.reads_for(context.amount("60", "0.5"), &SINGLE, keys)?;
-    let (few, many) = bench.in_turns(&SINGLE, few_keys, keys)?;
-    let (few_pipelined, many_pipelined) = bench.in_turns(&MANY, few_keys, keys)?;
+    let after_load = bench.reads(&UNPIPELINED, keys)?;
+    let compaction_seconds = if context.small { 0.0 } else { await_compaction(&cluster)? };
+    bench.reads_for(context.scaled("60", "0.5"), &UNPIPELINED, keys)?;
+    let (few, many) = bench.interleaved(&UNPIPELINED, few_keys, keys)?;
+    let (few_pipelined, many_pipelined) = bench.interleaved(&PIPELINED, few_keys, keys)?;
     let mut peaks = Vec::new();
     for node in cluster.nodes() {
         peaks.push(
@@ -117,32 +117,32 @@ fn measure(context: &Context, keys: u64, memory: u64, cgroups: Option<&Cgroups>)
     }
     cluster.stop()?;
     let (share, share_pipelined) = (many / few, many_pipelined / few_pipelined);
-    let most = peaks.iter().copied().max().unwrap_or_default();
+    let peak = peaks.iter().copied().max().unwrap_or_default();
     println!(
-        "{keys} keys: {many:.0} random reads/s, {share:.2} of {few:.0} with few keys, which were {little:.0} \
-         before loading; right after it {at_once:.0}, merges ended after {merged:.0} s; many at a time \
+        "{keys} keys: {many:.0} random reads/s, {share:.2} of {few:.0} with few keys, which were {baseline:.0} \
+         before loading; right after it {after_load:.0}, compaction finished after {compaction_seconds:.0} s; many at a time \
          {many_pipelined:.0}, {share_pipelined:.2} of {few_pipelined:.0}; peak memory of a node {} MiB",
-        most >> 20
+        peak >> 20
     );
     Ok(json!({
         "reads_per_second_of_few_keys": few,
-        "reads_per_second_of_few_keys_before_loading": little,
-        "reads_per_second_right_after_loading": at_once,
+        "reads_per_second_of_few_keys_before_loading": baseline,
+        "reads_per_second_right_after_loading": after_load,
         "reads_per_second": many,
         "share": share,
         "pipelined_reads_per_second_of_few_keys": few_pipelined,
         "pipelined_reads_per_second": many_pipelined,
         "pipelined_share": share_pipelined,
         "seconds_to_load": loaded,
-        "seconds_until_merges_ended": merged,
+        "seconds_until_merges_ended": compaction_seconds,
         "peak_rss_bytes": peaks,
     }))
 }
 
 /// Benchmark flags for the client count and pipeline depth.
 type Clients = [&'static str; 4];
-const SINGLE: Clients = ["--clients", "64", "--pipeline", "1"];
-const MANY: Clients = ["--clients", "16", "--pipeline", "16"];
+const UNPIPELINED: Clients = ["--clients", "64", "--pipeline", "1"];
+const PIPELINED: Clients = ["--clients", "16", "--pipeline", "16"];
 
 struct Bench<'a> {
     context: &'a Context,
@@ -158,57 +158,57 @@ impl<'a> Bench<'a> {
 
     /// Calls [`Bench::reads_for`] with the standard measurement time.
     fn reads(&self, clients: &Clients, keys: u64) -> Result<f64> {
-        self.reads_for(self.context.amount("15", "0.5"), clients, keys)
+        self.reads_for(self.context.scaled("15", "0.5"), clients, keys)
     }
 
     /// Measures random reads of existing keys. Each call uses a new seed, so most keys are cold.
     fn reads_for(&self, seconds: &str, clients: &Clients, keys: u64) -> Result<f64> {
-        let warm_up = self.context.amount("5", "0.2");
+        let warm_up = self.context.scaled("5", "0.2");
         let seed = self.seed.replace(self.seed.get() + 1).to_string();
         let times = ["--warm-up", warm_up, "--seconds", seconds];
         self.run(clients, keys, &[&["--no-fill", "--seed", &seed], &times[..]].concat())
     }
 
     /// Returns the mean read throughput for `few` and `many` keys, measured alternately.
-    fn in_turns(&self, clients: &Clients, few: u64, many: u64) -> Result<(f64, f64)> {
-        let (mut of_few, mut of_many) = (0.0, 0.0);
+    fn interleaved(&self, clients: &Clients, few: u64, many: u64) -> Result<(f64, f64)> {
+        let (mut few_total, mut many_total) = (0.0, 0.0);
         for _ in 0..ROUNDS {
-            of_few += self.reads(clients, few)?;
-            of_many += self.reads(clients, many)?;
+            few_total += self.reads(clients, few)?;
+            many_total += self.reads(clients, many)?;
         }
-        Ok((of_few / ROUNDS as f64, of_many / ROUNDS as f64))
+        Ok((few_total / ROUNDS as f64, many_total / ROUNDS as f64))
     }
 
     fn run(&self, clients: &Clients, keys: u64, more: &[&str]) -> Result<f64> {
-        let said = Program::new(&self.context.binary)
+        let output = Program::new(&self.context.binary)
             .args(["bench", "kv", "--json", "--read-share", "1", "--addr", &self.addresses])
             .args(["--keys", &keys.to_string(), "--value-bytes", &VALUE_BYTES.to_string()])
             .args(*clients)
             .args(more)
-            .output_within(LIMIT)?;
-        let report: Value = serde_json::from_str(&said)
-            .with_context(|| format!("kontiki bench kv said: {said}"))?;
+            .output_with_timeout(TIMEOUT)?;
+        let report: Value = serde_json::from_str(&output)
+            .with_context(|| format!("unexpected output of kontiki bench kv: {output}"))?;
         ensure!(report["errors"] == 0, "reads failed: {}", report["first_error"]);
         report["ops_per_second"].as_f64().context("a rate")
     }
 }
 
 /// Waits for compaction to finish on all nodes, and returns its duration in seconds.
-fn await_merges(cluster: &Cluster) -> Result<f64> {
-    let begun = Instant::now();
-    let (mut merges, mut last) = (0.0, begun);
-    wait::until("the end of merges", LIMIT, || {
+fn await_compaction(cluster: &Cluster) -> Result<f64> {
+    let start = Instant::now();
+    let (mut compactions, mut last) = (0.0, start);
+    wait::until("compaction to finish", TIMEOUT, || {
         let mut now = 0.0;
         for node in 0..cluster.nodes().len() {
-            now += Counters::of(cluster, node)?.get("state_compactions_total");
+            now += Scrape::fetch(cluster, node)?.get("state_compactions_total");
         }
-        if now != merges {
-            (merges, last) = (now, Instant::now());
+        if now != compactions {
+            (compactions, last) = (now, Instant::now());
         }
-        wait::let_pass(Duration::from_secs(1));
-        Ok((last.elapsed() >= QUIET).then_some(()))
+        wait::sleep(Duration::from_secs(1));
+        Ok((last.elapsed() >= COMPACTION_IDLE_TIME).then_some(()))
     })?;
-    Ok((last - begun).as_secs_f64())
+    Ok((last - start).as_secs_f64())
 }
 
 /// Per-node memory cgroups (v1 or v2), removed on drop.
@@ -232,11 +232,11 @@ impl Cgroups {
             std::fs::write(cgroups.root.join("cgroup.subtree_control"), "+memory")?;
         }
         // Probe whether limits can be set before starting a cluster.
-        cgroups.one(0)?;
+        cgroups.create(0)?;
         Ok(cgroups)
     }
 
-    fn one(&self, node: u64) -> Result<PathBuf> {
+    fn create(&self, node: u64) -> Result<PathBuf> {
         let path = self.root.join(format!("node-{node}"));
         std::fs::create_dir(&path).with_context(|| path.display().to_string())?;
         let file = path.join(self.limit_file);
@@ -246,8 +246,8 @@ impl Cgroups {
     }
 
     /// Moves a process into its cgroup. Memory is charged from now on, including page cache.
-    fn put(&self, node: u64, pid: u32) -> Result<()> {
-        let file = self.one(node)?.join("cgroup.procs");
+    fn attach(&self, node: u64, pid: u32) -> Result<()> {
+        let file = self.create(node)?.join("cgroup.procs");
         std::fs::write(&file, pid.to_string()).with_context(|| file.display().to_string())
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::disk_use;
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::{Context, Figures, fill_with_noise, wait};
+use crate::acceptance::{Context, Measurements, fill_with_noise, wait};
 
 const KEYS: u64 = 1000;
 const VALUE_BYTES: usize = 1024;
@@ -20,7 +20,7 @@ const CLIENTS: usize = 4;
 /// Pipeline depth per client.
 const BATCH: u64 = 32;
 /// Disk usage sampling interval.
-const LOOK: Duration = Duration::from_millis(500);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum ratio of late to early disk usage.
 const GROWTH_MAX: f64 = 1.1;
 /// Tolerance factor for a small run, whose files are so small that a brief disk stall shows.
@@ -39,8 +39,8 @@ impl LogSizes {
     }
 }
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    let sizes = context.amount(
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    let sizes = context.scaled(
         LogSizes { keep: 256 << 20, segment: 64 << 20 },
         LogSizes { keep: 8 << 20, segment: 2 << 20 },
     );
@@ -53,28 +53,32 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     let directories =
         cluster.nodes().iter().map(|node| node.directory()).collect::<Result<Vec<_>>>()?;
     let writers = Writers::start(&addresses);
-    let (begun, length) = (Instant::now(), context.amount(600, 8));
-    let mut looks: Vec<(f64, Vec<u64>)> = Vec::new();
-    while begun.elapsed() < Duration::from_secs(length) {
-        wait::let_pass(LOOK);
+    let (start, length) = (Instant::now(), context.scaled(600, 8));
+    let mut samples: Vec<(f64, Vec<u64>)> = Vec::new();
+    while start.elapsed() < Duration::from_secs(length) {
+        wait::sleep(SAMPLE_INTERVAL);
         let used = directories.iter().map(|path| used(path)).collect::<Result<_>>()?;
-        looks.push((begun.elapsed().as_secs_f64(), used));
+        samples.push((start.elapsed().as_secs_f64(), used));
     }
     let (writes, latest) = writers.stop()?;
     verify(&mut cluster.client(1)?, &latest)?;
     cluster.stop()?;
 
     // Discard the first third, during which the log fills.
-    let settled = |look: &&(f64, Vec<u64>)| look.0 > length as f64 / 3.0;
-    let settled: Vec<&(f64, Vec<u64>)> = looks.iter().filter(settled).collect();
-    let (earlier, later) = settled.split_at(settled.len() / 2);
-    let most = |looks: &[&(f64, Vec<u64>)]| {
-        looks.iter().flat_map(|look| look.1.iter().copied()).max().context("no look at the disk")
+    let steady = |sample: &&(f64, Vec<u64>)| sample.0 > length as f64 / 3.0;
+    let steady: Vec<&(f64, Vec<u64>)> = samples.iter().filter(steady).collect();
+    let (earlier, later) = steady.split_at(steady.len() / 2);
+    let peak = |samples: &[&(f64, Vec<u64>)]| {
+        samples
+            .iter()
+            .flat_map(|sample| sample.1.iter().copied())
+            .max()
+            .context("no disk usage samples")
     };
-    let (earlier, later) = (most(earlier)?, most(later)?);
+    let (earlier, later) = (peak(earlier)?, peak(later)?);
     let live = KEYS * (VALUE_BYTES + KEY_BYTES) as u64;
     let written = writes * VALUE_BYTES as u64;
-    let slack = context.amount(1.0, SLACK_SMALL);
+    let slack = context.scaled(1.0, SLACK_SMALL);
     let bound = ((3 * live + sizes.fixed()) as f64 * slack) as u64;
     println!(
         "{writes} writes, {} MB; disk of a node at most {} MB, later {} MB; bound {} MB",
@@ -91,7 +95,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     );
     let growth = later as f64 / earlier as f64;
     ensure!(growth <= GROWTH_MAX * slack, "disk use grows: {earlier} bytes, later {later}");
-    Ok(Figures::from_iter([
+    Ok(Measurements::from_iter([
         ("seconds".to_string(), length.into()),
         ("writes".to_string(), writes.into()),
         ("payload_bytes".to_string(), written.into()),
@@ -104,10 +108,10 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
 
 /// Returns a node's disk usage in bytes, excluding the reserve that it frees on a full disk.
 fn used(directory: &Path) -> Result<u64> {
-    let used = disk_use::of(directory)?;
+    let used = disk_use::dir_bytes(directory)?;
     // Measure the reserve last: it may just have been created or released.
-    let kept_back = disk_use::of_file(&directory.join("spare-space"))?;
-    Ok(used.saturating_sub(kept_back))
+    let reserve = disk_use::file_bytes(&directory.join("spare-space"))?;
+    Ok(used.saturating_sub(reserve))
 }
 
 /// Keys with the round of their last write.
@@ -151,8 +155,8 @@ fn overwrite(
     writes: &AtomicU64,
 ) -> Result<Rounds> {
     let mut connection = Client::connect(address)?;
-    let own: Vec<u64> = (0..KEYS).filter(|key| key % CLIENTS as u64 == client).collect();
-    let mut latest: Rounds = own.iter().map(|&key| (key, 0)).collect();
+    let keys: Vec<u64> = (0..KEYS).filter(|key| key % CLIENTS as u64 == client).collect();
+    let mut latest: Rounds = keys.iter().map(|&key| (key, 0)).collect();
     let mut round = 0;
     while !stop.load(Ordering::Relaxed) {
         round += 1;
@@ -164,7 +168,7 @@ fn overwrite(
             connection.flush()?;
             for (key, _) in batch.iter() {
                 let reply = connection.read_reply()?;
-                ensure!(reply.is_ok(), "SET of key {key} answered {reply:?}");
+                ensure!(reply.is_ok(), "SET of key {key} returned {reply:?}");
             }
             writes.fetch_add(batch.len() as u64, Ordering::Relaxed);
         }
@@ -176,7 +180,10 @@ fn verify(client: &mut Client, latest: &[(u64, u64)]) -> Result<()> {
     ensure!(latest.len() as u64 == KEYS, "{} keys", latest.len());
     for &(key, round) in latest {
         let reply = client.call(&["GET", &name(key)])?;
-        ensure!(reply == Reply::Bulk(value(key, round)), "key {key} is not as of round {round}");
+        ensure!(
+            reply == Reply::Bulk(value(key, round)),
+            "key {key} lacks the value of round {round}"
+        );
     }
     Ok(())
 }

@@ -4,12 +4,12 @@
 use anyhow::Result;
 
 use crate::acceptance::runners::cargo_test::CargoTest;
-use crate::acceptance::{Context, Figures};
+use crate::acceptance::{Context, Measurements};
 
 /// Number of whole-node power losses in a full run.
 const ROUNDS: &str = "500";
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     let nodes = CargoTest { package: "kontiki-sim", name: "power_loss_loses_nothing_acknowledged" };
     let engine = CargoTest {
         package: "kontiki-storage",
@@ -17,7 +17,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     };
     let nodes = nodes.run_with(context, &[("KONTIKI_ROUNDS", ROUNDS)])?;
     let engine = engine.run(context)?;
-    Ok(Figures::from_iter([
+    Ok(Measurements::from_iter([
         ("whole_nodes".to_string(), nodes.into()),
         ("real_engine".to_string(), engine.into()),
     ]))

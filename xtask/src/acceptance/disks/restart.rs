@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 
 use self::baselines::{Etcd, Redis};
 use crate::acceptance::cluster::{Cluster, free_base_port, fresh_log, up_arguments};
-use crate::acceptance::dataset::{Data, fill, key, value};
-use crate::acceptance::{Context, Figures, wait};
+use crate::acceptance::dataset::{Dataset, fill, key, value};
+use crate::acceptance::{Context, Measurements, wait};
 use crate::program::{Group, Program, is_installed};
 
 /// Target time to the first read.
 const FIRST_READ_MAX: Duration = Duration::from_millis(1500);
 /// Startup timeout.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const DROP_CACHES: &str = "/proc/sys/vm/drop_caches";
 
 /// A system under test that can be killed and restarted on its existing data.
@@ -40,17 +40,17 @@ trait Servers {
 
 type Reader = fn(SocketAddr, &str) -> Option<Vec<u8>>;
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    let mut figures = Figures::new();
-    let large = Data { keys: context.amount(1 << 20, 50_000), value_bytes: 1024 };
-    let small = Data { keys: 8 << 20, value_bytes: 128 };
-    let data = context.amount(vec![large, small], vec![large]);
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    let mut measurements = Measurements::new();
+    let large = Dataset { keys: context.scaled(1 << 20, 50_000), value_bytes: 1024 };
+    let small = Dataset { keys: 8 << 20, value_bytes: 128 };
+    let data = context.scaled(vec![large, small], vec![large]);
     let mut slowest = Duration::ZERO;
     for data in data {
         let name = format!("kontiki_{}", data.value_bytes);
-        let mut nodes = Nodes::first(context)?;
+        let mut nodes = Nodes::bootstrap(context)?;
         fill(&nodes.addresses(), data)?;
-        slowest = slowest.max(measure(context, &name, &mut nodes, data, &mut figures)?);
+        slowest = slowest.max(measure(context, &name, &mut nodes, data, &mut measurements)?);
         nodes.verify(data)?;
         nodes.remove(context)?;
     }
@@ -59,17 +59,17 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
         redis.start()?;
         await_read(&redis, "nothing-yet", None)?;
         fill(&redis.addresses(), large)?;
-        measure(context, "redis_1024", &mut redis, large, &mut figures)?;
+        measure(context, "redis_1024", &mut redis, large, &mut measurements)?;
     }
     if is_installed("etcd") {
         let mut etcd = Etcd::new(context)?;
         etcd.start()?;
         etcd.fill(large)?;
-        measure(context, "etcd_1024", &mut etcd, large, &mut figures)?;
+        measure(context, "etcd_1024", &mut etcd, large, &mut measurements)?;
     }
-    let bound = context.amount(FIRST_READ_MAX, PATIENCE);
+    let bound = context.scaled(FIRST_READ_MAX, TIMEOUT);
     ensure!(slowest <= bound, "a start took {slowest:?} until the first read, bound {bound:?}");
-    Ok(figures)
+    Ok(measurements)
 }
 
 /// Restarts the servers repeatedly and returns the slowest recovery.
@@ -77,53 +77,54 @@ fn measure(
     context: &Context,
     name: &str,
     servers: &mut dyn Servers,
-    data: Data,
-    figures: &mut Figures,
+    data: Dataset,
+    measurements: &mut Measurements,
 ) -> Result<Duration> {
     let key = key(data.keys - 1);
     let expected = value(data.keys - 1, data.value_bytes);
     let mut slowest = Duration::ZERO;
-    figures.insert(format!("{name}_payload_bytes"), data.bytes().into());
+    measurements.insert(format!("{name}_payload_bytes"), data.bytes().into());
     for cached in [true, false] {
         if !cached && std::fs::write(DROP_CACHES, "1").is_err() {
             println!("the page cache cannot be dropped here");
             continue;
         }
-        let mut took = Vec::new();
-        for _ in 0..context.amount(5, 1) {
+        let mut durations = Vec::new();
+        for _ in 0..context.scaled(5, 1) {
             servers.kill()?;
             if !cached {
                 drop_page_cache()?;
             }
-            let begun = Instant::now();
+            let start = Instant::now();
             servers.start()?;
             await_read(servers, &key, Some(&expected))?;
-            took.push(begun.elapsed());
+            durations.push(start.elapsed());
         }
-        slowest = slowest.max(took.iter().copied().max().unwrap_or_default());
-        let millis: Vec<u64> = took.iter().map(|took| took.as_millis() as u64).collect();
+        slowest = slowest.max(durations.iter().copied().max().unwrap_or_default());
+        let millis: Vec<u64> =
+            durations.iter().map(|durations| durations.as_millis() as u64).collect();
         let cache = if cached { "cached" } else { "uncached" };
         println!("{name}, {cache}: first read after {millis:?} ms");
-        figures.insert(format!("{name}_{cache}_first_read_ms"), millis.into());
+        measurements.insert(format!("{name}_{cache}_first_read_ms"), millis.into());
     }
     Ok(slowest)
 }
 
 /// Drops the page cache. Syncs first, since dirty pages cannot be dropped.
 fn drop_page_cache() -> Result<()> {
-    ensure!(Program::new("sync").passes()?, "sync failed");
+    ensure!(Program::new("sync").succeeds()?, "sync failed");
     std::fs::write(DROP_CACHES, "3").context(DROP_CACHES)
 }
 
 /// Waits for the first successful read from any server, and compares it with `expected`.
 fn await_read(servers: &dyn Servers, key: &str, expected: Option<&[u8]>) -> Result<()> {
     let stop = Arc::<AtomicBool>::default();
-    let (answers, answered) = channel();
+    let (sender, receiver) = channel();
     for address in servers.addresses() {
         let (read, key, stop) = (servers.reader(), key.to_owned(), Arc::clone(&stop));
-        let answers = answers.clone();
+        let sender = sender.clone();
         std::thread::spawn(move || {
-            let first = wait::until("a first read", PATIENCE, || {
+            let first = wait::until("a first read", TIMEOUT, || {
                 Ok(if stop.load(Ordering::Relaxed) {
                     Some(None)
                 } else {
@@ -131,14 +132,14 @@ fn await_read(servers: &dyn Servers, key: &str, expected: Option<&[u8]>) -> Resu
                 })
             });
             if let Ok(Some(value)) = first {
-                let _ = answers.send(value);
+                let _ = sender.send(value);
             }
         });
     }
-    drop(answers);
-    let answer = answered.recv_timeout(PATIENCE);
+    drop(sender);
+    let answer = receiver.recv_timeout(TIMEOUT);
     stop.store(true, Ordering::Relaxed);
-    let answer = answer.map_err(|_| anyhow!("no read was answered within {PATIENCE:?}"))?;
+    let answer = answer.map_err(|_| anyhow!("no read was answered within {TIMEOUT:?}"))?;
     if let Some(expected) = expected {
         ensure!(answer == expected, "the first read of {key} is not what was written");
     }
@@ -146,7 +147,7 @@ fn await_read(servers: &dyn Servers, key: &str, expected: Option<&[u8]>) -> Resu
 }
 
 /// Sends `GET` on a new connection. Returns `None` on any error.
-fn ask(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
+fn read_redis(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
     let mut client = Client::connect(address).ok()?;
     match client.call(&["GET", key]).ok()? {
         Reply::Bulk(value) => Some(value),
@@ -164,9 +165,9 @@ struct Nodes<'a> {
 }
 
 impl<'a> Nodes<'a> {
-    fn first(context: &'a Context) -> Result<Nodes<'a>> {
+    fn bootstrap(context: &'a Context) -> Result<Nodes<'a>> {
         let base = free_base_port()?;
-        let cluster = Some(Cluster::start_as_it_is(context, base)?);
+        let cluster = Some(Cluster::start_with_defaults(context, base)?);
         Ok(Nodes { context, base, up: None, cluster })
     }
 
@@ -179,7 +180,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Verifies a sample of the acknowledged writes.
-    fn verify(&mut self, data: Data) -> Result<()> {
+    fn verify(&mut self, data: Dataset) -> Result<()> {
         let mut client = self.cluster()?.client(1)?;
         for number in (0..data.keys).step_by((data.keys / 1000).max(1) as usize) {
             let reply = client.call(&["GET", &key(number)])?;
@@ -218,10 +219,10 @@ impl Servers for Nodes<'_> {
     }
 
     fn reader(&self) -> Reader {
-        ask
+        read_redis
     }
 
     fn kill(&mut self) -> Result<()> {
-        self.cluster()?.kill_where_it_is()
+        self.cluster()?.kill_all_in_place()
     }
 }

@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use crate::acceptance::cluster::{Cluster, free_base_port};
 use crate::acceptance::load::Load;
-use crate::acceptance::{Context, Figures, wait};
+use crate::acceptance::{Context, Measurements, wait};
 
-const LOADED: Duration = Duration::from_secs(3);
+const LOAD_PERIOD: Duration = Duration::from_secs(3);
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     let base = free_base_port()?;
     let mut cluster = Cluster::start_at(context, base)?;
     let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.resp).collect();
     let load = Load::start(&addresses);
     let mut ready = Vec::new();
-    for _ in 0..context.amount(5, 1) {
-        wait::let_pass(LOADED);
+    for _ in 0..context.scaled(5, 1) {
+        wait::sleep(LOAD_PERIOD);
         cluster.kill_all()?;
         let started = Instant::now();
         cluster = Cluster::start_at(context, base)?;
@@ -27,7 +27,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     let history = load.stop()?;
     history.verify(&mut cluster.client(0)?)?;
     cluster.stop()?;
-    Ok(Figures::from_iter([
+    Ok(Measurements::from_iter([
         ("acknowledged".to_string(), history.acknowledged().into()),
         ("unknown".to_string(), history.unknown().into()),
         ("ready_again_ms".to_string(), ready.into()),

@@ -6,22 +6,22 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::{Context, Figures, Skip, needs};
+use crate::acceptance::{Context, Measurements, Skip, require_programs};
 use crate::program::Program;
 
 const DICTIONARY: &str = "/usr/share/dict/words";
 
 /// Pipeline depth for reads.
-const PIPELINED: usize = 500;
+const PIPELINE_DEPTH: usize = 500;
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    needs(&["redis-cli"])?;
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    require_programs(&["redis-cli"])?;
     let Ok(text) = std::fs::read_to_string(DICTIONARY) else {
         bail!(Skip(format!("{DICTIONARY} is not there (Debian's package wamerican)")));
     };
     let lines = text.lines().filter(|line| !line.is_empty()).enumerate();
     let words: BTreeMap<&str, String> = lines
-        .take(context.amount(usize::MAX, 20_000))
+        .take(context.scaled(usize::MAX, 20_000))
         .map(|(number, word)| (word, number.to_string()))
         .collect();
 
@@ -32,22 +32,25 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
         encode(&[b"SET".as_slice(), word.as_bytes(), number.as_bytes()], &mut commands);
     }
     let started = Instant::now();
-    let said = Program::new("redis-cli")
+    let output = Program::new("redis-cli")
         .args(["-p", &cluster.nodes()[follower].resp.port().to_string(), "--pipe"])
         .input(commands)
-        .output_within(Duration::from_secs(180))?;
+        .output_with_timeout(Duration::from_secs(180))?;
     let loaded = started.elapsed();
     let summary = format!("errors: 0, replies: {}", words.len());
-    ensure!(said.contains(&summary), "redis-cli says {said:?} instead of {summary:?}");
+    ensure!(output.contains(&summary), "redis-cli returned {output:?} instead of {summary:?}");
 
     for node in 0..3 {
         let mut client = cluster.client(node)?;
         let size = client.call(&["DBSIZE"])?;
-        ensure!(size == Reply::Integer(words.len() as i64), "DBSIZE at node {node} says {size:?}");
+        ensure!(
+            size == Reply::Integer(words.len() as i64),
+            "DBSIZE at node {node} returned {size:?}"
+        );
         read_back(&mut client, &words)?;
     }
     cluster.stop()?;
-    Ok(Figures::from_iter([
+    Ok(Measurements::from_iter([
         ("words".to_string(), words.len().into()),
         ("load_seconds".to_string(), loaded.as_secs_f64().into()),
         (
@@ -59,7 +62,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
 
 fn read_back(client: &mut Client, words: &BTreeMap<&str, String>) -> Result<()> {
     let all: Vec<(&&str, &String)> = words.iter().collect();
-    for chunk in all.chunks(PIPELINED) {
+    for chunk in all.chunks(PIPELINE_DEPTH) {
         for (word, _) in chunk {
             client.queue(&[b"GET", word.as_bytes()]);
         }
@@ -67,7 +70,7 @@ fn read_back(client: &mut Client, words: &BTreeMap<&str, String>) -> Result<()> 
         for (word, number) in chunk {
             let value = client.read_reply()?;
             let expected = Reply::Bulk(number.as_bytes().to_vec());
-            ensure!(value == expected, "GET {word} says {value:?} instead of {number}");
+            ensure!(value == expected, "GET {word} returned {value:?} instead of {number}");
         }
     }
     Ok(())

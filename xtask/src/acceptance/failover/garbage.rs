@@ -9,14 +9,14 @@ use serde::Deserialize;
 use std::time::Duration;
 
 use crate::acceptance::cluster::{Cluster, Node};
-use crate::acceptance::{Context, Figures};
+use crate::acceptance::{Context, Measurements};
 use crate::program::Program;
 
-const LIMIT: Duration = Duration::from_secs(150);
+const TIMEOUT: Duration = Duration::from_secs(150);
 
 /// A subset of the report of `kontiki bench garbage`.
 #[derive(Deserialize)]
-struct Torment {
+struct GarbageReport {
     sent: u64,
     witness_ops: u64,
     witness_max_ms: f64,
@@ -25,42 +25,44 @@ struct Torment {
     problems: Vec<String>,
 }
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     let cluster = Cluster::start(context)?;
-    let strings = context.amount(10_000, 1_000);
-    let mut torments = Vec::new();
+    let strings = context.scaled(10_000, 1_000);
+    let mut reports = Vec::new();
     for node in cluster.nodes() {
-        let torment = torment(context, node, strings)?;
-        let problems = torment.problems.join("; ");
+        let report = send_garbage(context, node, strings)?;
+        let problems = report.problems.join("; ");
         ensure!(problems.is_empty(), "node {}: {problems}", node.id);
-        torments.push(torment);
+        reports.push(report);
     }
     let reply = cluster.client(0)?.call(&["SET", "after", "all"])?;
-    ensure!(reply.is_ok(), "afterwards, SET answered {reply:?}");
-    cluster.await_whole(0).context("after the garbage")?;
+    ensure!(reply.is_ok(), "afterwards, SET returned {reply:?}");
+    cluster.await_healthy(0).context("after the garbage")?;
     cluster.stop()?;
 
-    let sum = |of: fn(&Torment) -> u64| torments.iter().map(of).sum::<u64>();
-    let slowest = torments.iter().map(|torment| torment.witness_max_ms).fold(0.0, f64::max);
-    let grown = torments.iter().filter_map(grown_mib).max();
-    Ok(Figures::from_iter([
-        ("strings".to_string(), sum(|torment| torment.sent).into()),
-        ("calls_of_others".to_string(), sum(|torment| torment.witness_ops).into()),
+    let sum = |field: fn(&GarbageReport) -> u64| reports.iter().map(field).sum::<u64>();
+    let slowest = reports.iter().map(|report| report.witness_max_ms).fold(0.0, f64::max);
+    let growth = reports.iter().filter_map(grown_mib).max();
+    Ok(Measurements::from_iter([
+        ("strings".to_string(), sum(|report| report.sent).into()),
+        ("calls_of_others".to_string(), sum(|report| report.witness_ops).into()),
         ("slowest_call_of_others_ms".to_string(), slowest.into()),
-        ("memory_grown_mib".to_string(), grown.into()),
+        ("memory_grown_mib".to_string(), growth.into()),
     ]))
 }
 
-fn torment(context: &Context, node: &Node, strings: u64) -> Result<Torment> {
-    let said = Program::new(&context.binary)
+fn send_garbage(context: &Context, node: &Node, strings: u64) -> Result<GarbageReport> {
+    let output = Program::new(&context.binary)
         .args(["bench", "garbage", "--json", "--resp", &node.resp.to_string()])
         .args(["--grpc", &node.grpc.to_string(), "--count", &strings.to_string()])
         .args(["--seed", &node.id.to_string()])
-        .finish_within(LIMIT)?;
-    let json = serde_json::from_str(&said.stdout);
-    json.with_context(|| format!("kontiki bench garbage said:\n{}{}", said.stdout, said.stderr))
+        .run_with_timeout(TIMEOUT)?;
+    let json = serde_json::from_str(&output.stdout);
+    json.with_context(|| {
+        format!("unexpected output of kontiki bench garbage:\n{}{}", output.stdout, output.stderr)
+    })
 }
 
-fn grown_mib(torment: &Torment) -> Option<u64> {
-    Some(torment.rss_peak_bytes?.saturating_sub(torment.rss_before_bytes?) >> 20)
+fn grown_mib(report: &GarbageReport) -> Option<u64> {
+    Some(report.rss_peak_bytes?.saturating_sub(report.rss_before_bytes?) >> 20)
 }

@@ -6,79 +6,82 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::load::{Disturbance, Load};
-use crate::acceptance::{Context, Figures, wait};
+use crate::acceptance::load::{Load, Outage};
+use crate::acceptance::{Context, Measurements, wait};
 
 /// Fault-free time before and after each fault.
-const QUIET: Duration = Duration::from_millis(1_500);
+const STEADY_PERIOD: Duration = Duration::from_millis(1_500);
 /// Downtime of a killed node. Longer than any election.
-const AWAY: Duration = Duration::from_secs(2);
-const STOPPED: Duration = Duration::from_secs(5);
+const DOWNTIME: Duration = Duration::from_secs(2);
+const SUSPENSION: Duration = Duration::from_secs(5);
 const GAP_MAX: Duration = Duration::from_millis(500);
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     let mut cluster = Cluster::start(context)?;
     let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.resp).collect();
     let load = Load::start(&addresses);
     let mut kills = Vec::new();
-    for _ in 0..context.amount(10, 3) {
-        wait::let_pass(QUIET);
+    for _ in 0..context.scaled(10, 3) {
+        wait::sleep(STEADY_PERIOD);
         kills.push(kill_leader(context, &mut cluster)?);
     }
-    wait::let_pass(QUIET);
+    wait::sleep(STEADY_PERIOD);
     let stop = stop_leader(&cluster)?;
-    wait::let_pass(QUIET);
+    wait::sleep(STEADY_PERIOD);
 
     let history = load.stop()?;
     history.verify(&mut cluster.client(0)?)?;
     cluster.stop()?;
 
-    let disturbances: Vec<Disturbance> = kills.iter().chain([&stop]).copied().collect();
-    let errors = history.errors_at_live_nodes(&disturbances);
+    let outages: Vec<Outage> = kills.iter().chain([&stop]).copied().collect();
+    let errors = history.errors_at_live_nodes(&outages);
     ensure!(errors.is_empty(), "{} errors at live nodes, the first: {}", errors.len(), errors[0]);
 
-    let gaps = |of: &[Disturbance]| -> (Vec<u64>, Vec<u64>) {
+    let gaps = |of: &[Outage]| -> (Vec<u64>, Vec<u64>) {
         of.iter()
-            .map(|disturbance| history.gap(disturbance))
-            .map(|(all, one)| (all.as_millis() as u64, one.as_millis() as u64))
+            .map(|outage| history.gap(outage))
+            .map(|(all, worst)| (all.as_millis() as u64, worst.as_millis() as u64))
             .unzip()
     };
-    let (all, one) = gaps(&kills);
-    let (stop_all, stop_one) = gaps(&[stop]);
+    let (all, worst) = gaps(&kills);
+    let (stop_all, stop_worst) = gaps(&[stop]);
     let median = median(&all);
-    let figures = Figures::from_iter([
+    let measurements = Measurements::from_iter([
         ("acknowledged".to_string(), history.acknowledged().into()),
         ("unknown".to_string(), history.unknown().into()),
         ("gap_median_ms".to_string(), median.into()),
         ("gaps_ms".to_string(), all.into()),
-        ("gaps_of_one_client_ms".to_string(), one.into()),
+        ("gaps_of_one_client_ms".to_string(), worst.into()),
         ("gap_stopped_ms".to_string(), stop_all.into()),
-        ("gap_stopped_of_one_client_ms".to_string(), stop_one.into()),
+        ("gap_stopped_of_one_client_ms".to_string(), stop_worst.into()),
     ]);
-    ensure!(Duration::from_millis(median) < GAP_MAX, "the median gap is {median} ms: {figures:?}");
-    Ok(figures)
+    ensure!(
+        Duration::from_millis(median) < GAP_MAX,
+        "the median gap is {median} ms: {measurements:?}"
+    );
+    Ok(measurements)
 }
 
-fn kill_leader(context: &Context, cluster: &mut Cluster) -> Result<Disturbance> {
+fn kill_leader(context: &Context, cluster: &mut Cluster) -> Result<Outage> {
     let node = cluster.leader(0)?;
     let from = Instant::now();
     cluster.kill(node)?;
-    wait::let_pass(AWAY);
+    wait::sleep(DOWNTIME);
     cluster.restart(context, node)?;
     let to = Instant::now();
-    cluster.await_whole(node)?;
-    Ok(Disturbance { node, from, to })
+    cluster.await_healthy(node)?;
+    Ok(Outage { node, from, to })
 }
 
-fn stop_leader(cluster: &Cluster) -> Result<Disturbance> {
+fn stop_leader(cluster: &Cluster) -> Result<Outage> {
     let node = cluster.leader(0)?;
     let from = Instant::now();
     cluster.freeze(node)?;
-    wait::let_pass(STOPPED);
+    wait::sleep(SUSPENSION);
     cluster.thaw(node)?;
     let to = Instant::now();
-    cluster.await_whole(node)?;
-    Ok(Disturbance { node, from, to })
+    cluster.await_healthy(node)?;
+    Ok(Outage { node, from, to })
 }
 
 fn median(values: &[u64]) -> u64 {
@@ -97,7 +100,7 @@ mod tests {
     use super::median;
 
     #[test]
-    fn the_median_of_an_even_number_lies_between_the_middle_two() {
+    fn median_averages_middle_pair() {
         assert_eq!(median(&[400, 100, 300, 200]), 250);
         assert_eq!(median(&[3, 1, 2]), 2);
         assert_eq!(median(&[]), 0);

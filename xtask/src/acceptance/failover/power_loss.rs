@@ -3,12 +3,12 @@
 use anyhow::Result;
 
 use crate::acceptance::runners::cargo_test::CargoTest;
-use crate::acceptance::{Context, Figures};
+use crate::acceptance::{Context, Measurements};
 
-pub(super) fn power_loss(context: &Context) -> Result<Figures> {
+pub(super) fn power_loss(context: &Context) -> Result<Measurements> {
     CargoTest { package: "kontiki-sim", name: "power_loss_loses_nothing_acknowledged" }.run(context)
 }
 
-pub(super) fn sync_taken_out(context: &Context) -> Result<Figures> {
+pub(super) fn without_sync(context: &Context) -> Result<Measurements> {
     CargoTest { package: "kontiki-sim", name: "without_the_sync_power_loss_is_seen" }.run(context)
 }

@@ -7,13 +7,13 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use crate::acceptance::cluster::{Cluster, free_base_port, fresh_log, up_arguments};
-use crate::acceptance::{Context, Figures, needs};
+use crate::acceptance::{Context, Measurements, require_programs};
 use crate::program::Program;
 
-const READY_MAX: Duration = Duration::from_secs(5);
+const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    needs(&["redis-cli"])?;
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    require_programs(&["redis-cli"])?;
     let base = free_base_port()?;
     let started = Instant::now();
     let cluster = match context.small {
@@ -22,7 +22,7 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     };
     let ready = started.elapsed();
     // A small run shares its machine, so it skips the timing checks.
-    ensure!(context.small || ready < READY_MAX, "ready only after {} s", ready.as_secs_f32());
+    ensure!(context.small || ready < READY_TIMEOUT, "ready only after {} s", ready.as_secs_f32());
 
     ensure!(redis_cli(base + 1, &["SET", "k", "v"])? == "OK", "SET is not answered with OK");
     expect_everywhere(base)?;
@@ -31,19 +31,19 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
             expect_http_ok(node.http, path)?;
         }
     }
-    a_second_up_is_refused(context)?;
+    check_second_up_fails(context)?;
     cluster.stop()?;
 
-    let again = Instant::now();
-    let cluster = Cluster::start_as_it_is(context, base)?;
-    let ready_again = again.elapsed();
+    let restart = Instant::now();
+    let cluster = Cluster::start_with_defaults(context, base)?;
+    let ready_again = restart.elapsed();
     expect_everywhere(base)?;
     cluster.stop()?;
 
-    let mut figures = Figures::new();
-    figures.insert("ready_seconds".into(), ready.as_secs_f64().into());
-    figures.insert("ready_again_seconds".into(), ready_again.as_secs_f64().into());
-    Ok(figures)
+    let mut measurements = Measurements::new();
+    measurements.insert("ready_seconds".into(), ready.as_secs_f64().into());
+    measurements.insert("ready_again_seconds".into(), ready_again.as_secs_f64().into());
+    Ok(measurements)
 }
 
 /// Starts the cluster with the README's command. The binary is already built, so Cargo just execs
@@ -53,7 +53,7 @@ fn cargo_run_up(context: &Context, base: u16) -> Result<Cluster> {
     let up = Program::new("cargo")
         .args(["run", "--release", "--quiet", "--locked", "--"])
         .args(up_arguments(context, base))
-        .in_directory(&context.root)
+        .current_dir(&context.root)
         .spawn_logged(&log)?;
     Cluster::await_ready(context, up)
 }
@@ -61,28 +61,28 @@ fn cargo_run_up(context: &Context, base: u16) -> Result<Cluster> {
 fn expect_everywhere(base: u16) -> Result<()> {
     for node in 1..=3 {
         let value = redis_cli(base + node, &["GET", "k"])?;
-        ensure!(value == "v", "GET k at node {node} says {value:?}");
+        ensure!(value == "v", "GET k at node {node} returned {value:?}");
     }
     Ok(())
 }
 
 fn expect_http_ok(address: SocketAddr, path: &str) -> Result<()> {
-    let status = http::get(address, path, READY_MAX)?.status;
+    let status = http::get(address, path, READY_TIMEOUT)?.status;
     ensure!(status == 200, "http://{address}{path} returned {status}");
     Ok(())
 }
 
 /// Checks that a second `up` on the same directory fails. Two clusters on it would diverge.
-fn a_second_up_is_refused(context: &Context) -> Result<()> {
+fn check_second_up_fails(context: &Context) -> Result<()> {
     let second = Program::new(&context.binary)
         .args(up_arguments(context, free_base_port()?))
-        .finish_within(Duration::from_secs(20))?;
+        .run_with_timeout(Duration::from_secs(20))?;
     ensure!(!second.success, "a second up on the same directory was not refused");
-    ensure!(!second.stderr.trim().is_empty(), "a second up was refused without a word");
+    ensure!(!second.stderr.trim().is_empty(), "a second up failed without an error message");
     Ok(())
 }
 
-fn redis_cli(port: u16, words: &[&str]) -> Result<String> {
-    let said = Program::new("redis-cli").args(["-p", &port.to_string()]).args(words).output()?;
-    Ok(said.trim().to_string())
+fn redis_cli(port: u16, args: &[&str]) -> Result<String> {
+    let output = Program::new("redis-cli").args(["-p", &port.to_string()]).args(args).output()?;
+    Ok(output.trim().to_string())
 }

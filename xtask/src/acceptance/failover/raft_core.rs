@@ -7,10 +7,10 @@ use serde_json::json;
 use std::time::Duration;
 
 use crate::acceptance::machine::{self, Machine};
-use crate::acceptance::{Context, Figures};
+use crate::acceptance::{Context, Measurements};
 use crate::program::Program;
 
-const LIMIT: Duration = Duration::from_secs(8 * 60);
+const TIMEOUT: Duration = Duration::from_secs(8 * 60);
 const PACKAGE: &str = "kontiki-raft-comparison";
 const OURS: &str = "kontiki-raft";
 /// Maximum time per entry, relative to the `raft` crate's best.
@@ -30,7 +30,7 @@ struct Row {
     allocations: Option<f64>,
 }
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     let comparison = match context.small {
         true => Program::new(context.binary.with_file_name(PACKAGE)).args(["--small"]),
         false => Program::new("cargo").args([
@@ -43,19 +43,21 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
             "--",
         ]),
     };
-    let said = comparison.args(["--json"]).in_directory(&context.root).output_within(LIMIT)?;
-    let rows: Vec<Row> = serde_json::from_str(&said).context("what the comparison says")?;
+    let output =
+        comparison.args(["--json"]).current_dir(&context.root).output_with_timeout(TIMEOUT)?;
+    let rows: Vec<Row> =
+        serde_json::from_str(&output).context("cannot parse the comparison's output")?;
     if !context.small {
-        keep(context, &rows)?;
+        save_results(context, &rows)?;
     }
-    judge(&rows, context.small)
+    check_results(&rows, context.small)
 }
 
-fn keep(context: &Context, rows: &[Row]) -> Result<()> {
+fn save_results(context: &Context, rows: &[Row]) -> Result<()> {
     let document = json!({
         "commit": machine::commit(&context.root)?,
         "date": machine::date()?,
-        "machine": Machine::here(&context.scratch)?,
+        "machine": Machine::detect(&context.scratch)?,
         "rows": rows,
     });
     let path = context.root.join("bench/results/raft.json");
@@ -64,28 +66,29 @@ fn keep(context: &Context, rows: &[Row]) -> Result<()> {
 
 /// Checks the thresholds and returns the metrics. A small run shares its machine, so it skips the
 /// timing checks.
-fn judge(rows: &[Row], small: bool) -> Result<Figures> {
-    let mut figures = Figures::new();
+fn check_results(rows: &[Row], small: bool) -> Result<Measurements> {
+    let mut measurements = Measurements::new();
     for (depth, allocations_max) in DEPTHS {
         let at_depth = || rows.iter().filter(|row| row.depth == depth);
-        let ours = at_depth().find(|row| row.name == OURS).context("no row of ours")?;
+        let ours = at_depth().find(|row| row.name == OURS).context("no row for Kontiki")?;
         let theirs = at_depth().filter(|row| row.name != OURS).map(|row| row.ns_best);
         let theirs = theirs.min_by(f64::total_cmp).context("no row of the raft crate")?;
-        let share = ours.ns_best / theirs;
+        let ratio = ours.ns_best / theirs;
         let allocations = ours.allocations.context("the binary does not count allocations")?;
-        figures.insert(format!("ns_per_entry_at_{depth}"), ours.ns_best.round().into());
-        figures.insert(format!("share_of_raft_at_{depth}"), ((share * 1e3).round() / 1e3).into());
-        figures.insert(format!("allocations_at_{depth}"), allocations.into());
+        measurements.insert(format!("ns_per_entry_at_{depth}"), ours.ns_best.round().into());
+        measurements
+            .insert(format!("share_of_raft_at_{depth}"), ((ratio * 1e3).round() / 1e3).into());
+        measurements.insert(format!("allocations_at_{depth}"), allocations.into());
         ensure!(
             allocations <= allocations_max,
             "depth {depth}: {allocations} allocations per entry, more than {allocations_max}"
         );
         ensure!(
-            small || share <= SHARE_MAX,
-            "depth {depth}: {share:.2} of the best time of the raft crate, more than {SHARE_MAX}"
+            small || ratio <= SHARE_MAX,
+            "depth {depth}: {ratio:.2} of the best time of the raft crate, more than {SHARE_MAX}"
         );
     }
-    Ok(figures)
+    Ok(measurements)
 }
 
 #[cfg(test)]
@@ -112,15 +115,15 @@ mod tests {
     }
 
     #[test]
-    fn the_best_of_the_others_is_the_bar() {
-        judge(&rows(100.0, 1.1), false).expect("exactly half");
-        assert!(judge(&rows(101.0, 1.0), false).is_err());
-        judge(&rows(101.0, 1.0), true).expect("times are not judged");
+    fn compares_with_fastest_baseline() {
+        check_results(&rows(100.0, 1.1), false).expect("exactly half");
+        assert!(check_results(&rows(101.0, 1.0), false).is_err());
+        check_results(&rows(101.0, 1.0), true).expect("times are not judged");
     }
 
     #[test]
-    fn allocations_are_judged_always() {
-        assert!(judge(&rows(50.0, 1.2), true).is_err());
-        assert!(judge(&[], true).is_err());
+    fn checks_allocations_in_small_run() {
+        assert!(check_results(&rows(50.0, 1.2), true).is_err());
+        assert!(check_results(&[], true).is_err());
     }
 }

@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::{Context, Figures, needs, wait};
+use crate::acceptance::{Context, Measurements, require_programs, wait};
 use crate::program::Program;
 
 const WRITES: usize = 1_000;
-const ATTACH_MAX: Duration = Duration::from_secs(20);
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    needs(&["strace"])?;
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    require_programs(&["strace"])?;
     let cluster = Cluster::start(context)?;
     let leader = cluster.leader(0)?;
     let mut owners = BTreeMap::new();
-    for (place, node) in cluster.nodes().iter().enumerate() {
-        owners.extend(procfs::threads(node.pid)?.into_iter().map(|thread| (thread, place)));
+    for (index, node) in cluster.nodes().iter().enumerate() {
+        owners.extend(procfs::threads(node.pid)?.into_iter().map(|thread| (thread, index)));
     }
 
     let trace = context.scratch.join("trace");
@@ -30,41 +30,41 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
         .args([&trace])
         .args(cluster.nodes().iter().flat_map(|node| ["-p".to_string(), node.pid.to_string()]))
         .spawn_logged(&log)?;
-    wait::until("strace to attach", ATTACH_MAX, || {
-        let said = std::fs::read_to_string(log.with_extension("err")).unwrap_or_default();
-        ensure!(strace.is_running(), "strace ended: {said}");
-        Ok((said.matches("attached").count() >= cluster.nodes().len()).then_some(()))
+    wait::until("strace to attach", ATTACH_TIMEOUT, || {
+        let output = std::fs::read_to_string(log.with_extension("err")).unwrap_or_default();
+        ensure!(strace.is_running(), "strace exited: {output}");
+        Ok((output.matches("attached").count() >= cluster.nodes().len()).then_some(()))
     })?;
 
     let mut client = cluster.client(leader)?;
     for number in 0..WRITES {
         let reply = client.call(&["SET", &format!("key:{number}"), "value"])?;
-        ensure!(reply.is_ok(), "SET {number} answered {reply:?}");
+        ensure!(reply.is_ok(), "SET {number} returned {reply:?}");
     }
     strace.signal("INT")?;
     // strace exits with an error on SIGINT, but its trace is complete.
-    strace.wait(ATTACH_MAX)?;
+    strace.wait(ATTACH_TIMEOUT)?;
     cluster.stop()?;
 
-    let counts = completed(&std::fs::read_to_string(&trace)?, &owners);
-    let of = |place: usize| counts.get(&place).copied().unwrap_or(0);
-    let followers = || (0..3).filter(|place| *place != leader).map(of);
+    let counts = count_syncs(&std::fs::read_to_string(&trace)?, &owners);
+    let syncs_at = |index: usize| counts.get(&index).copied().unwrap_or(0);
+    let followers = || (0..3).filter(|index| *index != leader).map(syncs_at);
     let follower = followers().max().context("two followers")?;
-    let figures = Figures::from_iter([
+    let measurements = Measurements::from_iter([
         ("writes".to_string(), WRITES.into()),
-        ("syncs_leader".to_string(), of(leader).into()),
+        ("syncs_leader".to_string(), syncs_at(leader).into()),
         ("syncs_follower".to_string(), follower.into()),
     ]);
-    ensure!(of(leader) >= WRITES, "the leader synced {} times", of(leader));
+    ensure!(syncs_at(leader) >= WRITES, "the leader synced {} times", syncs_at(leader));
     // Each write needs a follower sync that started after the previous write was acknowledged. On a
     // busy machine, it is not always the same follower.
-    let least = if context.small { followers().sum() } else { follower };
-    ensure!(least >= WRITES, "the followers synced {} times", followers().sum::<usize>());
-    Ok(figures)
+    let follower_syncs = if context.small { followers().sum() } else { follower };
+    ensure!(follower_syncs >= WRITES, "the followers synced {} times", followers().sum::<usize>());
+    Ok(measurements)
 }
 
 /// Counts the successful syncs per node index.
-fn completed(trace: &str, owners: &BTreeMap<u32, usize>) -> BTreeMap<usize, usize> {
+fn count_syncs(trace: &str, owners: &BTreeMap<u32, usize>) -> BTreeMap<usize, usize> {
     let mut counts = BTreeMap::new();
     for line in trace.lines() {
         // A call interleaved with another thread's completes on its `resumed` line.
@@ -81,11 +81,11 @@ fn completed(trace: &str, owners: &BTreeMap<u32, usize>) -> BTreeMap<usize, usiz
 
 #[cfg(test)]
 mod tests {
-    use super::completed;
+    use super::count_syncs;
     use std::collections::BTreeMap;
 
     #[test]
-    fn only_completed_syncs_of_known_threads_count() {
+    fn counts_completed_syncs_of_known_threads() {
         let trace = "\
 11 fdatasync(7)                      = 0
 12 fdatasync(9 <unfinished ...>
@@ -95,6 +95,6 @@ mod tests {
 11 +++ exited with 0 +++
 ";
         let owners = BTreeMap::from([(11, 0), (12, 1)]);
-        assert_eq!(completed(trace, &owners), BTreeMap::from([(0, 1), (1, 1)]));
+        assert_eq!(count_syncs(trace, &owners), BTreeMap::from([(0, 1), (1, 1)]));
     }
 }

@@ -4,50 +4,50 @@ use anyhow::{Context, Result, bail, ensure};
 use kontiki_testkit::resp::Reply;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Answer, COUNTER_OF_ALL, ClientHistory, History, Operation, log_key, own_counter};
+use super::{ClientHistory, History, Operation, Outcome, SHARED_COUNTER, log_key, private_counter};
 
 /// Reads the value of a key.
-type Read<'a> = &'a mut dyn FnMut(&str) -> Result<Reply>;
+type ReadKey<'a> = &'a mut dyn FnMut(&str) -> Result<Reply>;
 
-pub fn verify(history: &History, read: Read<'_>) -> Result<()> {
-    let mut of_all = Counted::default();
+pub fn verify(history: &History, read: ReadKey<'_>) -> Result<()> {
+    let mut shared = Increments::default();
     for client in &history.clients {
-        let mut own = Counted::default();
+        let mut private = Increments::default();
         for event in &client.events {
             match event.operation {
-                Operation::CountOwn => own.add(&event.answer),
-                Operation::CountAll => of_all.add(&event.answer),
+                Operation::IncrPrivate => private.add(&event.outcome),
+                Operation::IncrShared => shared.add(&event.outcome),
                 Operation::Append(_) => {}
             }
         }
-        own.check(&own_counter(client.client), read)?;
+        private.check(&private_counter(client.client), read)?;
         check_log(client, read)?;
     }
-    of_all.check(COUNTER_OF_ALL, read)
+    shared.check(SHARED_COUNTER, read)
 }
 
 /// The replies to one counter's increments.
 #[derive(Default)]
-struct Counted {
+struct Increments {
     values: Vec<i64>,
     unknown: usize,
 }
 
-impl Counted {
-    fn add(&mut self, answer: &Answer) {
-        match answer {
-            Answer::Acknowledged(value) => self.values.push(*value),
-            Answer::Unknown(_) => self.unknown += 1,
+impl Increments {
+    fn add(&mut self, outcome: &Outcome) {
+        match outcome {
+            Outcome::Acknowledged(value) => self.values.push(*value),
+            Outcome::Unknown(_) => self.unknown += 1,
         }
     }
 
     /// Checks that acknowledged ≤ final ≤ acknowledged + unknown, and that all replies are
     /// distinct.
-    fn check(&self, key: &str, read: Read<'_>) -> Result<()> {
+    fn check(&self, key: &str, read: ReadKey<'_>) -> Result<()> {
         let last = match read(key)? {
             Reply::Bulk(bytes) => std::str::from_utf8(&bytes)?.parse::<usize>()?,
             Reply::Nil => 0,
-            other => bail!("GET {key} answered {other:?}"),
+            other => bail!("GET {key} returned {other:?}"),
         };
         let acknowledged = self.values.len();
         ensure!(
@@ -56,7 +56,7 @@ impl Counted {
         );
         ensure!(
             last <= acknowledged + self.unknown,
-            "{key} is {last} after {acknowledged} acknowledged and {} unknown: doubled writes",
+            "{key} is {last} after {acknowledged} acknowledged and {} unknown: duplicated writes",
             self.unknown
         );
         let distinct: BTreeSet<i64> = self.values.iter().copied().collect();
@@ -69,25 +69,25 @@ impl Counted {
 
 /// Checks that each acknowledged number appears once and in order. Any other number must have an
 /// unknown outcome.
-fn check_log(client: &ClientHistory, read: Read<'_>) -> Result<()> {
+fn check_log(client: &ClientHistory, read: ReadKey<'_>) -> Result<()> {
     let mut acknowledged: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     let mut unknown = BTreeSet::new();
     for event in &client.events {
         let Operation::Append(number) = event.operation else { continue };
         let numbers = acknowledged.entry(log_key(client.client, number)).or_default();
-        match event.answer {
-            Answer::Acknowledged(_) => numbers.push(number),
-            Answer::Unknown(_) => drop(unknown.insert(number)),
+        match event.outcome {
+            Outcome::Acknowledged(_) => numbers.push(number),
+            Outcome::Unknown(_) => drop(unknown.insert(number)),
         }
     }
     for (key, expected) in acknowledged {
         let stored = match read(&key)? {
             Reply::Bulk(bytes) => numbers(&bytes).with_context(|| format!("{key} is garbled"))?,
             Reply::Nil => Vec::new(),
-            other => bail!("GET {key} answered {other:?}"),
+            other => bail!("GET {key} returned {other:?}"),
         };
         let distinct: BTreeSet<u64> = stored.iter().copied().collect();
-        ensure!(distinct.len() == stored.len(), "{key} holds a number twice: doubled writes");
+        ensure!(distinct.len() == stored.len(), "{key} holds a number twice: duplicated writes");
         let known: Vec<u64> =
             stored.iter().copied().filter(|number| !unknown.contains(number)).collect();
         if known != expected {
@@ -110,18 +110,18 @@ mod tests {
     use super::*;
     use std::time::Instant;
 
-    fn event(operation: Operation, answer: Option<i64>) -> Event {
+    fn event(operation: Operation, outcome: Option<i64>) -> Event {
         let now = Instant::now();
-        let answer = answer.map_or(Answer::Unknown("no".into()), Answer::Acknowledged);
-        Event { operation, called: now, answered: now, answer }
+        let outcome = outcome.map_or(Outcome::Unknown("no".into()), Outcome::Acknowledged);
+        Event { operation, invoked_at: now, completed_at: now, outcome }
     }
 
     /// Two acknowledged increments and one unknown; numbers 0 and 2 acknowledged, 1 unknown.
     fn history() -> History {
         let events = vec![
-            event(Operation::CountOwn, Some(1)),
-            event(Operation::CountOwn, None),
-            event(Operation::CountOwn, Some(3)),
+            event(Operation::IncrPrivate, Some(1)),
+            event(Operation::IncrPrivate, None),
+            event(Operation::IncrPrivate, Some(3)),
             event(Operation::Append(0), Some(2)),
             event(Operation::Append(1), None),
             event(Operation::Append(2), Some(4)),
@@ -140,17 +140,17 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_there_passes() {
+    fn accepts_either_outcome_of_unknown_write() {
         check("3", "0 2 ").expect("the unknown append was not applied");
         check("3", "0 1 2 ").expect("the unknown append was applied");
         check("3", "0 2 1 ").expect("the unknown append was applied late");
     }
 
     #[test]
-    fn losses_doubles_and_inventions_are_found() {
-        for (counter, log, why) in [
+    fn detects_lost_duplicated_and_phantom_writes() {
+        for (counter, log, reason) in [
             ("1", "0 2 ", "lost"),
-            ("4", "0 2 ", "doubled"),
+            ("4", "0 2 ", "duplicated"),
             ("2", "0 2 ", "was answered"),
             ("3", "0 1 ", "missing: [2]"),
             ("3", "0 1 1 2 ", "twice"),
@@ -158,17 +158,18 @@ mod tests {
             ("3", "0 2 9 ", "in order"),
             ("3", "0 x ", "garbled"),
         ] {
-            let error = check(counter, log).expect_err(why);
-            assert!(format!("{error:#}").contains(why), "{error:#} instead of {why}");
+            let error = check(counter, log).expect_err(reason);
+            assert!(format!("{error:#}").contains(reason), "{error:#} instead of {reason}");
         }
     }
 
     #[test]
-    fn one_answer_given_twice_is_found() {
-        let events = vec![event(Operation::CountAll, Some(1)), event(Operation::CountAll, Some(1))];
+    fn detects_duplicate_counter_value() {
+        let events =
+            vec![event(Operation::IncrShared, Some(1)), event(Operation::IncrShared, Some(1))];
         let history = History { clients: vec![ClientHistory { client: 0, node: 0, events }] };
         let mut read = |key: &str| match key {
-            COUNTER_OF_ALL => Ok(Reply::Bulk(b"2".to_vec())),
+            SHARED_COUNTER => Ok(Reply::Bulk(b"2".to_vec())),
             _ => Ok(Reply::Nil),
         };
         let error = verify(&history, &mut read).expect_err("twice");

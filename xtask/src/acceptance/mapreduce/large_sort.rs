@@ -11,31 +11,31 @@ use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::acceptance::{Context, Figures};
+use crate::acceptance::{Context, Measurements};
 use crate::program::Program;
 
-const LIMIT: Duration = Duration::from_secs(15 * 60);
+const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const WORKERS: u64 = 2;
 const MEMORY_MIB: u64 = 128;
 /// The engine's allowed overhead on top of the workers' budgets.
-const BESIDE_MIB: u64 = 48;
+const OVERHEAD_MIB: u64 = 48;
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     let (input, output) = (context.scratch.join("input"), context.scratch.join("output"));
-    let size: u64 = context.amount(4_000_000_000, 50_000_000);
+    let size: u64 = context.scaled(4_000_000_000, 50_000_000);
     // Shrink the budget for a small run, so that its input does not fit in memory either.
-    let memory = context.amount(MEMORY_MIB, 8);
-    let allowed_mib = WORKERS * memory + BESIDE_MIB;
+    let memory = context.scaled(MEMORY_MIB, 8);
+    let allowed_mib = WORKERS * memory + OVERHEAD_MIB;
     Program::new(&context.binary)
         .args(["mr", "gen", "sort", "--size", &size.to_string(), "--output"])
         .args([&input])
-        .output_within(LIMIT)?;
-    let cgroup = Cgroup::make(allowed_mib << 20);
+        .output_with_timeout(TIMEOUT)?;
+    let cgroup = Cgroup::create(allowed_mib << 20);
     let enter = cgroup.as_ref().map_or_else(
         || "exec \"$@\"".to_owned(),
         |cgroup| format!("echo $$ > '{}/cgroup.procs' && exec \"$@\"", cgroup.path.display()),
     );
-    let begun = Instant::now();
+    let start = Instant::now();
     let mut sort = Program::new("sh")
         .args(["-c", &enter, "sort"])
         .args([&context.binary])
@@ -45,23 +45,23 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
         .spawn_logged(&context.scratch.join("sort"))?;
     let mut peak_kib = 0;
     while sort.is_running() {
-        ensure!(begun.elapsed() < LIMIT, "the sort takes too long");
+        ensure!(start.elapsed() < TIMEOUT, "the sort takes too long");
         peak_kib = peak_kib.max(procfs::peak_rss_bytes(sort.id()).unwrap_or(0) >> 10);
         std::thread::sleep(POLL_INTERVAL);
     }
-    let status = sort.wait(LIMIT)?;
-    let seconds = begun.elapsed().as_secs_f64();
-    let said = fs::read_to_string(context.scratch.join("sort.err")).unwrap_or_default();
-    ensure!(status.success(), "the sort failed: {status}\n{said}");
+    let status = sort.wait(TIMEOUT)?;
+    let seconds = start.elapsed().as_secs_f64();
+    let stderr = fs::read_to_string(context.scratch.join("sort.err")).unwrap_or_default();
+    ensure!(status.success(), "the sort failed: {status}\n{stderr}");
     ensure!(peak_kib <= allowed_mib << 10, "a peak of {peak_kib} KiB, {allowed_mib} MiB allowed");
-    is_sorted(&input.join("part-0"), &output)?;
-    let how = if cgroup.is_some() { "memory cgroup" } else { "peak as /proc tells it" };
-    Ok(Figures::from_iter([
+    check_sorted(&input.join("part-0"), &output)?;
+    let enforcement = if cgroup.is_some() { "memory cgroup" } else { "peak RSS from /proc" };
+    Ok(Measurements::from_iter([
         ("bytes".to_owned(), size.into()),
         ("seconds".to_owned(), ((seconds * 10.0).round() / 10.0).into()),
         ("allowed_mib".to_owned(), allowed_mib.into()),
         ("peak_rss_mib".to_owned(), (peak_kib >> 10).into()),
-        ("limit_by".to_owned(), how.into()),
+        ("limit_by".to_owned(), enforcement.into()),
     ]))
 }
 
@@ -72,7 +72,7 @@ struct Cgroup {
 
 impl Cgroup {
     /// Creates a cgroup with a limit of `bytes`, if the system allows it.
-    fn make(bytes: u64) -> Option<Cgroup> {
+    fn create(bytes: u64) -> Option<Cgroup> {
         let name = format!("kontiki-acceptance-{}", std::process::id());
         let versions = [
             ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", None),
@@ -101,21 +101,21 @@ impl Drop for Cgroup {
 }
 
 /// Calls `each` on every line. Returns the line count and an order-independent checksum.
-fn lines_of(path: &Path, mut each: impl FnMut(&[u8]) -> Result<()>) -> Result<(u64, u64)> {
+fn scan_lines(path: &Path, mut each: impl FnMut(&[u8]) -> Result<()>) -> Result<(u64, u64)> {
     let file = fs::File::open(path).with_context(|| path.display().to_string())?;
     let mut reader = BufReader::with_capacity(1 << 20, file);
-    let (mut count, mut sum, mut line) = (0, 0_u64, Vec::new());
+    let (mut count, mut checksum, mut line) = (0, 0_u64, Vec::new());
     while reader.read_until(b'\n', &mut line)? > 0 {
         each(&line)?;
         count += 1;
-        sum = sum.wrapping_add(mixed(&line));
+        checksum = checksum.wrapping_add(hash_line(&line));
         line.clear();
     }
-    Ok((count, sum))
+    Ok((count, checksum))
 }
 
 /// Hashes a line eight bytes at a time, for speed on gigabytes of input.
-fn mixed(line: &[u8]) -> u64 {
+fn hash_line(line: &[u8]) -> u64 {
     line.chunks(8).fold(line.len() as u64, |number, chunk| {
         let mut word = [0; 8];
         word[..chunk.len()].copy_from_slice(chunk);
@@ -124,15 +124,15 @@ fn mixed(line: &[u8]) -> u64 {
 }
 
 /// Checks that the output is sorted across partitions and is a permutation of the input.
-fn is_sorted(input: &Path, output: &Path) -> Result<()> {
-    let expected = lines_of(input, |_| Ok(()))?;
+fn check_sorted(input: &Path, output: &Path) -> Result<()> {
+    let expected = scan_lines(input, |_| Ok(()))?;
     let (mut found, mut last) = ((0, 0_u64), Vec::new());
     for part in 0.. {
         let path = output.join(format!("mr-out-{part}"));
         if !path.exists() {
             break;
         }
-        let (count, sum) = lines_of(&path, |line| {
+        let (count, checksum) = scan_lines(&path, |line| {
             if line < last.as_slice() {
                 bail!("{} is not in order", path.display());
             }
@@ -140,9 +140,14 @@ fn is_sorted(input: &Path, output: &Path) -> Result<()> {
             last.extend_from_slice(line);
             Ok(())
         })?;
-        found = (found.0 + count, found.1.wrapping_add(sum));
+        found = (found.0 + count, found.1.wrapping_add(checksum));
     }
-    ensure!(found == expected, "{} lines in, {} out, or other ones", expected.0, found.0);
+    ensure!(
+        found == expected,
+        "{} lines in, {} out, or their contents differ",
+        expected.0,
+        found.0
+    );
     Ok(())
 }
 
@@ -151,20 +156,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_out_of_order_or_another_line_is_found() {
-        let folder = std::env::temp_dir().join(format!("kontiki-sorted-{}", std::process::id()));
-        fs::create_dir_all(&folder).expect("a folder");
-        let input = folder.join("input");
+    fn detects_unsorted_or_altered_output() {
+        let dir = std::env::temp_dir().join(format!("kontiki-sorted-{}", std::process::id()));
+        fs::create_dir_all(&dir).expect("a directory");
+        let input = dir.join("input");
         fs::write(&input, "b\na\nc\n").expect("written");
         let verdict = |first: &str, second: &str| {
-            fs::write(folder.join("mr-out-0"), first).expect("written");
-            fs::write(folder.join("mr-out-1"), second).expect("written");
-            is_sorted(&input, &folder).is_ok()
+            fs::write(dir.join("mr-out-0"), first).expect("written");
+            fs::write(dir.join("mr-out-1"), second).expect("written");
+            check_sorted(&input, &dir).is_ok()
         };
         assert!(verdict("a\nb\n", "c\n"));
         assert!(!verdict("a\nc\n", "b\n"));
         assert!(!verdict("a\nb\n", "d\n"));
         assert!(!verdict("a\nb\n", ""));
-        fs::remove_dir_all(&folder).expect("removed");
+        fs::remove_dir_all(&dir).expect("removed");
     }
 }

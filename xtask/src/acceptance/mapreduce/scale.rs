@@ -3,8 +3,8 @@
 use anyhow::Result;
 
 use crate::acceptance::runners::cargo_test::CargoTest;
-use crate::acceptance::{Context, Figures};
+use crate::acceptance::{Context, Measurements};
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     CargoTest { package: "kontiki-schedule", name: "large_job_stays_within_memory" }.run(context)
 }

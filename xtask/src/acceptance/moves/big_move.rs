@@ -11,14 +11,14 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::mixed::{self, Mixed};
-use super::shards::{await_quiet, cluster_command_within, slots_of};
+use super::shards::{await_migrations, cluster_command_with_timeout, slots_of};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::load::Load;
-use crate::acceptance::metrics::{Histogram, largest_gauge};
-use crate::acceptance::{Context, Figures, fill_with_noise, wait};
+use crate::acceptance::metrics::{Histogram, max_gauge};
+use crate::acceptance::{Context, Measurements, fill_with_noise, wait};
 
-const MOVED: &str = "0-4095";
-const MOVED_UPTO: u16 = 4095;
+const MIGRATED_SLOTS: &str = "0-4095";
+const LAST_MIGRATED_SLOT: u16 = 4095;
 
 /// Size of a filler value.
 const VALUE_BYTES: usize = 4096;
@@ -26,106 +26,110 @@ const VALUE_BYTES: usize = 4096;
 const BATCH: usize = 64;
 
 /// Size above which a slot range is split.
-const PART_BYTES: u64 = 64 << 20;
+const RANGE_BYTES_MAX: u64 = 64 << 20;
 
 /// Data size in a small run. Exceeds the memtable, so that there are SSTables to reclaim.
 const BYTES_SMALL: usize = 40 << 20;
 /// Deleted bytes that an LSM tree may retain, on top of an eighth of its size.
-const SPACE_KEPT: u64 = 4 << 20;
-const GIVEN_BACK_MAX: Duration = Duration::from_secs(180);
-const PERSISTED_MAX: Duration = Duration::from_secs(60);
+const RETAINED_BYTES: u64 = 4 << 20;
+const RECLAIM_TIMEOUT: Duration = Duration::from_secs(180);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
 
-const MOVE_MAX: Duration = Duration::from_secs(600);
-const FREEZE_P99_MS: f64 = 50.0;
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(600);
+const CUTOVER_P99_MS: f64 = 50.0;
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     let cluster = Cluster::start_sharded(context, 3)?;
-    let bytes = context.amount(1 << 30, BYTES_SMALL);
+    let bytes = context.scaled(1 << 30, BYTES_SMALL);
     let tags = tags(&mut cluster.client(0)?)?;
-    let begun = Instant::now();
+    let start = Instant::now();
     fill(&mut cluster.client(0)?, &tags, bytes / VALUE_BYTES)?;
-    println!("{} MiB filled in {:.1} s", bytes >> 20, begun.elapsed().as_secs_f64());
+    println!("{} MiB filled in {:.1} s", bytes >> 20, start.elapsed().as_secs_f64());
     let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.resp).collect();
     let load = Load::start(&addresses);
     let mixed = Mixed::start(&addresses, &tags);
 
-    let space = Space::of(&cluster, bytes as u64)?;
-    let before = Histogram::of(&cluster, "move_freeze")?;
-    let syncs = Histogram::of(&cluster, "log_sync")?;
-    let wanted = context.amount(100, 1);
+    let disk_usage = DiskUsage::measure(&cluster, bytes as u64)?;
+    let before = Histogram::fetch(&cluster, "move_freeze")?;
+    let syncs = Histogram::fetch(&cluster, "log_sync")?;
+    let wanted = context.scaled(100, 1);
     let mut seconds = Vec::new();
-    let mut given_back = None;
+    let mut reclaimed = None;
     let mut largest = 0;
     let mut to = 2;
     loop {
         let started = Instant::now();
-        let words = ["move", "--slots", MOVED, "--to", &to.to_string()];
-        cluster_command_within(context, &cluster, to % 3, &words, MOVE_MAX)?;
+        let args = ["move", "--slots", MIGRATED_SLOTS, "--to", &to.to_string()];
+        cluster_command_with_timeout(context, &cluster, to % 3, &args, MIGRATION_TIMEOUT)?;
         seconds.push((started.elapsed().as_secs_f64() * 10.0).round() / 10.0);
-        largest = largest.max(largest_gauge(&cluster, "move_sent_bytes")?);
-        if given_back.is_none() {
-            given_back = Some(space.await_given_back(&cluster)?);
+        largest = largest.max(max_gauge(&cluster, "move_sent_bytes")?);
+        if reclaimed.is_none() {
+            reclaimed = Some(disk_usage.await_reclaimed(&cluster)?);
         }
-        let freezes = Histogram::of(&cluster, "move_freeze")?.since(&before);
-        println!("move to {to}: {:?} s; freezes in ms: {}", seconds.last(), freezes.shown());
-        if freezes.count() >= wanted {
+        let cutovers = Histogram::fetch(&cluster, "move_freeze")?.since(&before);
+        println!(
+            "move to {to}: {:?} s; cutovers in ms: {}",
+            seconds.last(),
+            cutovers.format_buckets()
+        );
+        if cutovers.count() >= wanted {
             break;
         }
         to = 3 - to;
     }
     let (history, mixed) = (load.stop()?, mixed.stop()?);
-    let freezes = Histogram::of(&cluster, "move_freeze")?.since(&before);
-    let syncs = Histogram::of(&cluster, "log_sync")?.since(&syncs);
-    await_quiet(context, &cluster, 0)?;
+    let cutovers = Histogram::fetch(&cluster, "move_freeze")?.since(&before);
+    let syncs = Histogram::fetch(&cluster, "log_sync")?.since(&syncs);
+    await_migrations(context, &cluster, 0)?;
     let errors = history.errors_at_live_nodes(&[]);
     ensure!(errors.is_empty(), "{} errors, first: {:?}", errors.len(), errors.first());
     history.verify(&mut cluster.client(1)?)?;
     let turns = mixed::verify(&mut cluster.client(2)?, &mixed)?;
-    filled(&mut cluster.client(1)?, &tags, bytes / VALUE_BYTES)?;
+    verify_fill(&mut cluster.client(1)?, &tags, bytes / VALUE_BYTES)?;
     cluster.stop()?;
-    let p99 = freezes.within_ms(0.99).context("a freeze beyond all bounds")?;
-    ensure!(context.small || p99 <= FREEZE_P99_MS, "99 % of the freezes took up to {p99} ms");
+    let p99 = cutovers.quantile_ms(0.99).context("the p99 cutover exceeds the largest bucket")?;
+    ensure!(context.small || p99 <= CUTOVER_P99_MS, "the p99 cutover took up to {p99} ms");
     // Allow for row keys and headers, and for resending concurrent writes.
-    ensure!(largest < PART_BYTES + PART_BYTES / 4, "a range of {largest} bytes");
-    let back = given_back.context("a move")?;
-    Ok(Figures::from_iter([
+    ensure!(largest < RANGE_BYTES_MAX + RANGE_BYTES_MAX / 4, "a range of {largest} bytes");
+    let reclaim = reclaimed.context("a move")?;
+    Ok(Measurements::from_iter([
         ("bytes".to_string(), bytes.into()),
         ("seconds_of_each_move".to_string(), seconds.into()),
-        ("freezes".to_string(), freezes.count().into()),
-        ("freezes_by_ms".to_string(), freezes.shown().into()),
-        ("freeze_p50_within_ms".to_string(), freezes.within_ms(0.5).into()),
+        ("freezes".to_string(), cutovers.count().into()),
+        ("freezes_by_ms".to_string(), cutovers.format_buckets().into()),
+        ("freeze_p50_within_ms".to_string(), cutovers.quantile_ms(0.5).into()),
         ("freeze_p99_within_ms".to_string(), p99.into()),
-        ("log_sync_p99_within_ms".to_string(), syncs.within_ms(0.99).into()),
+        ("log_sync_p99_within_ms".to_string(), syncs.quantile_ms(0.99).into()),
         ("largest_range_bytes_sent".to_string(), largest.into()),
-        ("source_state_mib_before".to_string(), (back.before >> 20).into()),
-        ("source_state_mib_after".to_string(), (back.after >> 20).into()),
-        ("source_state_given_back_s".to_string(), back.seconds.into()),
+        ("source_state_mib_before".to_string(), (reclaim.before >> 20).into()),
+        ("source_state_mib_after".to_string(), (reclaim.after >> 20).into()),
+        ("source_state_given_back_s".to_string(), reclaim.seconds.into()),
         ("acknowledged".to_string(), history.acknowledged().into()),
         ("mixed_turns".to_string(), turns.into()),
-        ("moved".to_string(), mixed.iter().map(|one| one.moved).sum::<u64>().into()),
-        ("tryagain".to_string(), mixed.iter().map(|one| one.told_to_wait).sum::<u64>().into()),
+        ("moved".to_string(), mixed.iter().map(|stats| stats.moved).sum::<u64>().into()),
+        ("tryagain".to_string(), mixed.iter().map(|stats| stats.try_again).sum::<u64>().into()),
     ]))
 }
 
 /// Disk usage of the source group (group 1), summed over all nodes.
-struct Space {
+struct DiskUsage {
     before: u64,
 }
 
-struct GivenBack {
+struct Reclaimed {
     before: u64,
     after: u64,
     seconds: f64,
 }
 
-impl Space {
+impl DiskUsage {
     /// Measures disk usage once the replicas have flushed at least half of the data to SSTables.
-    fn of(cluster: &Cluster, filled: u64) -> Result<Space> {
-        let before = wait::until("what was filled to be in tables", PERSISTED_MAX, || {
-            let now = Space::now(cluster)?;
+    fn measure(cluster: &Cluster, filled: u64) -> Result<DiskUsage> {
+        let before = wait::until("the data to be flushed to SSTables", FLUSH_TIMEOUT, || {
+            let now = DiskUsage::now(cluster)?;
             Ok((now > filled / 2 * 3).then_some(now))
         });
-        Ok(Space { before: before.with_context(|| format!("{:?}", Space::now(cluster)))? })
+        Ok(DiskUsage { before: before.with_context(|| format!("{:?}", DiskUsage::now(cluster)))? })
     }
 
     fn now(cluster: &Cluster) -> Result<u64> {
@@ -134,7 +138,7 @@ impl Space {
             for tree in std::fs::read_dir(node.directory()?.join("state"))? {
                 let tree = tree?;
                 if tree.file_name().to_string_lossy().starts_with("g1.") {
-                    bytes += bytes_below(&tree.path());
+                    bytes += dir_bytes(&tree.path());
                 }
             }
         }
@@ -142,31 +146,31 @@ impl Space {
     }
 
     /// Waits until most of the space is reclaimed.
-    fn await_given_back(&self, cluster: &Cluster) -> Result<GivenBack> {
-        let begun = Instant::now();
+    fn await_reclaimed(&self, cluster: &Cluster) -> Result<Reclaimed> {
+        let start = Instant::now();
         let before = self.before;
-        let most = before / 8 + (3 * SPACE_KEPT);
-        let after = wait::until("the source's space to be free again", GIVEN_BACK_MAX, || {
-            let now = Space::now(cluster)?;
+        let most = before / 8 + (3 * RETAINED_BYTES);
+        let after = wait::until("the source to reclaim its disk space", RECLAIM_TIMEOUT, || {
+            let now = DiskUsage::now(cluster)?;
             Ok((now <= most).then_some(now))
         })
-        .with_context(|| format!("of {before} bytes {:?} are left", Space::now(cluster)))?;
-        let seconds = (begun.elapsed().as_secs_f64() * 10.0).round() / 10.0;
+        .with_context(|| format!("of {before} bytes {:?} are left", DiskUsage::now(cluster)))?;
+        let seconds = (start.elapsed().as_secs_f64() * 10.0).round() / 10.0;
         println!(
-            "the source's states: {} MiB before, {} after {seconds} s",
+            "source disk usage: {} MiB before, {} after {seconds} s",
             before >> 20,
             after >> 20
         );
-        Ok(GivenBack { before, after, seconds })
+        Ok(Reclaimed { before, after, seconds })
     }
 }
 
 /// Sums the file sizes under `path`, tolerating concurrent creation and deletion.
-fn bytes_below(path: &Path) -> u64 {
+fn dir_bytes(path: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(path) else {
         return std::fs::metadata(path).map_or(0, |file| file.len());
     };
-    entries.filter_map(|entry| Some(bytes_below(&entry.ok()?.path()))).sum()
+    entries.filter_map(|entry| Some(dir_bytes(&entry.ok()?.path()))).sum()
 }
 
 /// Returns hash tags that map to the migrating slots.
@@ -175,7 +179,7 @@ fn tags(client: &mut Client) -> Result<Vec<String>> {
     let mut tags = Vec::new();
     for tag in candidates {
         let slots = slots_of(client, std::slice::from_ref(&tag))?;
-        if slots.first().is_some_and(|slot| *slot <= MOVED_UPTO) {
+        if slots.first().is_some_and(|slot| *slot <= LAST_MIGRATED_SLOT) {
             tags.push(tag);
         }
     }
@@ -203,17 +207,17 @@ fn fill(client: &mut Client, tags: &[String], count: usize) -> Result<()> {
         client.flush()?;
         for number in batch {
             let reply = client.read_reply()?;
-            ensure!(reply.is_ok(), "SET of value {number} answered {reply:?}");
+            ensure!(reply.is_ok(), "SET of value {number} returned {reply:?}");
         }
     }
     Ok(())
 }
 
 /// Verifies an evenly spaced sample of the filler values.
-fn filled(client: &mut Client, tags: &[String], count: usize) -> Result<()> {
+fn verify_fill(client: &mut Client, tags: &[String], count: usize) -> Result<()> {
     for number in (0..count).step_by(97) {
         let reply = client.call(&["GET", &fill_key(tags, number)])?;
-        ensure!(reply == Reply::Bulk(fill_value(number)), "value {number} is another one");
+        ensure!(reply == Reply::Bulk(fill_value(number)), "value {number} is wrong");
     }
     Ok(())
 }

@@ -4,63 +4,63 @@
 use anyhow::{Context as _, Result, ensure};
 use std::time::{Duration, Instant};
 
-use super::load_generators::Stock;
-use super::shards::{await_quiet, cluster_command};
+use super::load_generators::StockClients;
+use super::shards::{await_migrations, cluster_command};
 use crate::acceptance::cluster::Cluster;
 use crate::acceptance::runners::discovery;
-use crate::acceptance::{Context, Figures, needs, wait};
+use crate::acceptance::{Context, Measurements, require_programs, wait};
 use crate::program::Program;
 
-const RUN_MAX: Duration = Duration::from_secs(180);
+const RUN_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Deadline for leader balancing after the cluster is ready.
-const SPREAD_MAX: Duration = Duration::from_secs(2);
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Slots to migrate in order to unbalance the cluster.
-const UNEVEN: &str = "0-2047,9000-9999";
+const UNBALANCING_SLOTS: &str = "0-2047,9000-9999";
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     if context.small {
         return discovery::run(context, "kontiki", &["cluster_clients::"]);
     }
-    needs(&["python3", "node", "npm", "redis-cli", "redis-benchmark"])?;
-    let stock = Stock::install(context)?;
+    require_programs(&["python3", "node", "npm", "redis-cli", "redis-benchmark"])?;
+    let stock = StockClients::install(context)?;
     let cluster = Cluster::start_sharded(context, 8)?;
     let ready = Instant::now();
-    await_spread(&cluster, SPREAD_MAX)?;
+    await_balanced_leaders(&cluster, BALANCE_TIMEOUT)?;
     let spread = ready.elapsed();
     let ports: Vec<String> =
         cluster.nodes().iter().map(|node| node.resp.port().to_string()).collect();
     redis_cli(&ports)?;
-    stock.try_everything(&ports)?;
+    stock.run_smoke_tests(&ports)?;
     let before = redis_benchmark(&ports[0])?;
 
     let mut loads = stock.load(context, &ports)?;
     let mut during = Vec::new();
-    let begun = Instant::now();
+    let start = Instant::now();
     let length = Duration::from_secs(60);
-    while during.is_empty() || begun.elapsed() < length {
+    while during.is_empty() || start.elapsed() < length {
         let node = during.len() % ports.len();
-        let move_away = ["move", "--slots", UNEVEN, "--to", "2"];
+        let move_away = ["move", "--slots", UNBALANCING_SLOTS, "--to", "2"];
         cluster_command(context, &cluster, node, &move_away)?;
         // The rebalance continues in the background while the clients run.
         cluster_command(context, &cluster, node, &["rebalance", "--no-wait"])?;
         during.push(redis_benchmark(&ports[node])?);
         redis_cli(&ports)?;
-        await_quiet(context, &cluster, node)?;
+        await_migrations(context, &cluster, node)?;
         loads.iter_mut().try_for_each(|load| load.check())?;
     }
     let waits: Vec<u64> = loads.into_iter().map(|load| load.stop()).collect::<Result<_>>()?;
 
-    let quiet = await_quiet(context, &cluster, 0)?;
-    let counts: Vec<u32> = quiet.groups.iter().map(|group| group.slots).collect();
-    let (most, least) = (counts.iter().max(), counts.iter().min());
-    ensure!(most.zip(least).is_some_and(|(most, least)| most - least <= 1), "uneven: {counts:?}");
+    let slots = await_migrations(context, &cluster, 0)?;
+    let counts: Vec<u32> = slots.groups.iter().map(|group| group.slots).collect();
+    let (max, min) = (counts.iter().max(), counts.iter().min());
+    ensure!(max.zip(min).is_some_and(|(max, min)| max - min <= 1), "uneven: {counts:?}");
     redis_cli(&ports)?;
-    stock.try_everything(&ports)?;
+    stock.run_smoke_tests(&ports)?;
     let after = redis_benchmark(&ports[1])?;
     cluster.stop()?;
-    Ok(Figures::from_iter([
+    Ok(Measurements::from_iter([
         ("spread_seconds".to_string(), spread.as_secs_f64().into()),
         ("rebalances".to_string(), during.len().into()),
         ("redis_benchmark_set_before".to_string(), before.into()),
@@ -71,8 +71,8 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
 }
 
 /// Waits until every node reports all nodes as masters of some slots.
-fn await_spread(cluster: &Cluster, limit: Duration) -> Result<()> {
-    wait::until("leaders on all nodes", limit, || {
+fn await_balanced_leaders(cluster: &Cluster, timeout: Duration) -> Result<()> {
+    wait::until("leaders on all nodes", timeout, || {
         for node in 0..cluster.nodes().len() {
             let masters = super::shards::masters(&mut cluster.client(node)?)?;
             if masters.len() < cluster.nodes().len() {
@@ -88,12 +88,12 @@ fn redis_cli(ports: &[String]) -> Result<()> {
     for port in ports {
         for mode in [&["-c"][..], &[]] {
             for key in ["a", "b", "c", "foo", "bar"] {
-                let run = |words: &[&str]| {
+                let run = |args: &[&str]| {
                     Program::new("redis-cli")
                         .args(["-p", port])
                         .args(mode)
-                        .args(words)
-                        .output_within(RUN_MAX)
+                        .args(args)
+                        .output_with_timeout(RUN_TIMEOUT)
                 };
                 let (set, got) = (run(&["SET", key, port])?, run(&["GET", key])?);
                 ensure!(set.trim() == "OK" && got.trim() == port, "{mode:?} {key}: {set}, {got}");
@@ -107,14 +107,14 @@ fn redis_cli(ports: &[String]) -> Result<()> {
 fn redis_benchmark(port: &str) -> Result<f64> {
     let finished = Program::new("redis-benchmark")
         .args(["-p", port, "--cluster", "-t", "set", "-n", "200000", "-r", "100000", "-q"])
-        .finish_within(RUN_MAX)?;
-    let said = format!("{}{}", finished.stdout, finished.stderr);
-    ensure!(finished.success && !said.contains("rror"), "redis-benchmark failed:\n{said}");
-    ensure!(said.contains("Cluster has 3 master nodes"), "it does not see all nodes:\n{said}");
+        .run_with_timeout(RUN_TIMEOUT)?;
+    let output = format!("{}{}", finished.stdout, finished.stderr);
+    ensure!(finished.success && !output.contains("rror"), "redis-benchmark failed:\n{output}");
+    ensure!(output.contains("Cluster has 3 master nodes"), "it does not see all nodes:\n{output}");
     // Progress lines overwrite each other; take the last.
-    let rate = said.rsplit(['\r', '\n']).find_map(|line| {
-        let words = line.strip_prefix("SET: ")?;
-        words.strip_suffix(" msec")?.split_once(" requests per second")?.0.parse().ok()
+    let rate = output.rsplit(['\r', '\n']).find_map(|line| {
+        let args = line.strip_prefix("SET: ")?;
+        args.strip_suffix(" msec")?.split_once(" requests per second")?.0.parse().ok()
     });
-    rate.with_context(|| format!("redis-benchmark gave no rate:\n{said}"))
+    rate.with_context(|| format!("redis-benchmark gave no rate:\n{output}"))
 }

@@ -13,24 +13,24 @@ use crate::acceptance::wait;
 /// Redirection limit, as in redis-py.
 const REDIRECTIONS_MAX: u32 = 16;
 /// `TRYAGAIN` backoff, as in redis-py.
-const TRY_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const TRY_AGAIN_BACKOFF: Duration = Duration::from_millis(50);
 
 /// Connections to the nodes of a cluster, for keys of one slot.
 pub struct ClusterClient {
     slot: u16,
     /// The last known owner of the slot.
-    at: SocketAddr,
+    owner: SocketAddr,
     connections: BTreeMap<SocketAddr, Client>,
     /// Counts of `MOVED` and `TRYAGAIN` replies.
     pub moved: u64,
-    pub told_to_wait: u64,
+    pub try_again: u64,
 }
 
 /// The retry action that an error reply requests.
 #[derive(PartialEq, Eq, Debug)]
-enum Advice {
-    Elsewhere(SocketAddr),
-    Later,
+enum Retry {
+    Moved(SocketAddr),
+    TryAgain,
 }
 
 impl ClusterClient {
@@ -38,14 +38,15 @@ impl ClusterClient {
     pub fn connect(seed: SocketAddr, slot: u16) -> Result<ClusterClient> {
         let mut client = connection(seed)?;
         let map = client.call(&["CLUSTER", "SLOTS"])?;
-        let at = master(&map, slot).with_context(|| format!("nobody has slot {slot}: {map:?}"))?;
+        let owner =
+            master(&map, slot).with_context(|| format!("no owner for slot {slot}: {map:?}"))?;
         let connections = BTreeMap::from([(seed, client)]);
-        Ok(ClusterClient { slot, at, connections, moved: 0, told_to_wait: 0 })
+        Ok(ClusterClient { slot, owner, connections, moved: 0, try_again: 0 })
     }
 
     /// Sends a command for a key in the slot.
-    pub fn call(&mut self, words: &[&str]) -> Result<Reply> {
-        let replies = self.try_until_served(&[words], |replies| advice(replies.first()?))?;
+    pub fn call(&mut self, args: &[&str]) -> Result<Reply> {
+        let replies = self.call_with_retries(&[args], |replies| parse_retry(replies.first()?))?;
         replies.into_iter().next().context("a reply")
     }
 
@@ -55,58 +56,60 @@ impl ClusterClient {
         let exec: &[&[&str]] = &[&["EXEC"]];
         let all = [multi, commands, exec].concat();
         // A redirect while queueing makes EXEC abort. Either way, nothing was executed.
-        let mut replies = self.try_until_served(&all, |replies| replies.iter().find_map(advice))?;
+        let mut replies =
+            self.call_with_retries(&all, |replies| replies.iter().find_map(parse_retry))?;
         replies.pop().context("a reply to EXEC")
     }
 
-    fn try_until_served(
+    fn call_with_retries(
         &mut self,
         commands: &[&[&str]],
-        refused: impl Fn(&[Reply]) -> Option<Advice>,
+        retry_for: impl Fn(&[Reply]) -> Option<Retry>,
     ) -> Result<Vec<Reply>> {
         for _ in 0..REDIRECTIONS_MAX {
-            let client = match self.connections.entry(self.at) {
+            let client = match self.connections.entry(self.owner) {
                 std::collections::btree_map::Entry::Occupied(found) => found.into_mut(),
                 std::collections::btree_map::Entry::Vacant(none) => {
-                    none.insert(connection(self.at)?)
+                    none.insert(connection(self.owner)?)
                 }
             };
             for command in commands {
-                let words: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
-                client.queue(&words);
+                let args: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
+                client.queue(&args);
             }
             client.flush()?;
             let replies = commands.iter().map(|_| client.read_reply());
             let replies = replies.collect::<std::io::Result<Vec<Reply>>>()?;
-            match refused(&replies) {
+            match retry_for(&replies) {
                 None => return Ok(replies),
-                Some(Advice::Elsewhere(at)) => {
+                Some(Retry::Moved(owner)) => {
                     self.moved += 1;
-                    self.at = at;
+                    self.owner = owner;
                 }
-                Some(Advice::Later) => {
-                    self.told_to_wait += 1;
-                    wait::let_pass(TRY_AGAIN_AFTER);
+                Some(Retry::TryAgain) => {
+                    self.try_again += 1;
+                    wait::sleep(TRY_AGAIN_BACKOFF);
                 }
             }
         }
-        bail!("slot {}: sent elsewhere {REDIRECTIONS_MAX} times", self.slot)
+        bail!("slot {}: redirected {REDIRECTIONS_MAX} times", self.slot)
     }
 }
 
-fn connection(at: SocketAddr) -> Result<Client> {
-    let mut client = Client::connect(at).with_context(|| format!("cannot connect to {at}"))?;
+fn connection(owner: SocketAddr) -> Result<Client> {
+    let mut client =
+        Client::connect(owner).with_context(|| format!("cannot connect to {owner}"))?;
     // Identify like a stock client. Nodes use this to detect clients that follow MOVED.
     client.call(&["CLIENT", "SETINFO", "LIB-NAME", "xtask-cluster"])?;
     Ok(client)
 }
 
-fn advice(reply: &Reply) -> Option<Advice> {
+fn parse_retry(reply: &Reply) -> Option<Retry> {
     let Reply::Error(line) = reply else { return None };
-    let words: Vec<&str> = line.split(' ').collect();
-    match words[..] {
-        ["MOVED", _, at] => Some(Advice::Elsewhere(at.parse().ok()?)),
-        ["TRYAGAIN", ..] => Some(Advice::Later),
+    let args: Vec<&str> = line.split(' ').collect();
+    match args[..] {
+        ["MOVED", _, owner] => Some(Retry::Moved(owner.parse().ok()?)),
+        ["TRYAGAIN", ..] => Some(Retry::TryAgain),
         _ => None,
     }
 }
@@ -133,13 +136,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_and_maps_are_understood() {
+    fn parses_redirects_and_slot_map() {
         let error = |line: &str| Reply::Error(line.to_string());
-        let elsewhere = "127.0.0.1:7003".parse().map(Advice::Elsewhere).ok();
-        assert_eq!(advice(&error("MOVED 3 127.0.0.1:7003")), elsewhere);
-        assert_eq!(advice(&error("TRYAGAIN slot 3 is on its way")), Some(Advice::Later));
-        assert_eq!(advice(&error("EXECABORT it was refused")), None);
-        assert_eq!(advice(&Reply::Integer(1)), None);
+        let elsewhere = "127.0.0.1:7003".parse().map(Retry::Moved).ok();
+        assert_eq!(parse_retry(&error("MOVED 3 127.0.0.1:7003")), elsewhere);
+        assert_eq!(parse_retry(&error("TRYAGAIN slot 3 is on its way")), Some(Retry::TryAgain));
+        assert_eq!(parse_retry(&error("EXECABORT it was refused")), None);
+        assert_eq!(parse_retry(&Reply::Integer(1)), None);
         let node = Reply::Array(vec![Reply::Bulk(b"127.0.0.1".to_vec()), Reply::Integer(7001)]);
         let range = Reply::Array(vec![Reply::Integer(5), Reply::Integer(9), node]);
         let map = Reply::Array(vec![range]);

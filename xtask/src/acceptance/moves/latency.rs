@@ -13,41 +13,41 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use super::shards::{await_quiet, slots_of};
+use super::shards::{await_migrations, slots_of};
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::{Context, Figures, wait};
+use crate::acceptance::{Context, Measurements, wait};
 
 const GROUPS: [u32; 3] = [1, 2, 3];
 /// The migrating slot ranges: the end of group 2 and the start of group 3.
-const MOVED: [(u16, u16); 2] = [(10_668, 10_922), (10_923, 11_178)];
+const MIGRATED_RANGES: [(u16, u16); 2] = [(10_668, 10_922), (10_923, 11_178)];
 /// Number and size of the values in the migrating slots.
 const VALUES: usize = 2_000;
 const VALUE_BYTES: usize = 4_096;
 
 /// Time from a kill to the restart, and from the restart to the next kill.
-const DEAD: Duration = Duration::from_millis(1500);
-const ALIVE: Duration = Duration::from_millis(3500);
+const DOWNTIME: Duration = Duration::from_millis(1500);
+const UPTIME: Duration = Duration::from_millis(3500);
 /// Delay between connection attempts.
-const RECONNECT: Duration = Duration::from_millis(20);
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(20);
 /// Time without a leader change after which leadership counts as stable.
-const SETTLED: Duration = Duration::from_millis(300);
-const LEADERS_MAX: Duration = Duration::from_secs(30);
+const STABLE_PERIOD: Duration = Duration::from_millis(300);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Maximum latency relative to the baseline without migrations.
 const FACTOR_MAX: f64 = 2.0;
 const GAP_MEDIAN_MAX_MS: u64 = 500;
 
 /// The timing of a successful operation.
-struct Seen {
-    called: Instant,
-    answered: Instant,
+struct Timing {
+    invoked_at: Instant,
+    completed_at: Instant,
 }
 
 /// The successes and errors of a client that uses one group through one node.
-struct Watched {
+struct Probe {
     group: u32,
     node: usize,
-    seen: Vec<Seen>,
+    timings: Vec<Timing>,
     errors: Vec<(Instant, String)>,
 }
 
@@ -59,7 +59,7 @@ struct Kill {
     to: Instant,
 }
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
+pub(super) fn run(context: &Context) -> Result<Measurements> {
     // Start from a new cluster with a known slot assignment. The `kills` item has migrated slots in
     // the old one.
     let data = context.scratch.join("data");
@@ -70,70 +70,74 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     let keys = keys(&mut cluster.client(0)?)?;
     fill(&mut cluster.client(0)?)?;
     let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.resp).collect();
-    let quiet_for = context.amount(Duration::from_secs(15), Duration::from_secs(2));
-    let kills = context.amount(9, 1);
+    let period = context.scaled(Duration::from_secs(15), Duration::from_secs(2));
+    let kills = context.scaled(9, 1);
 
-    let watch = Watch::start(&addresses, &keys);
-    wait::let_pass(quiet_for);
-    let quiet = watch.stop()?;
+    let probes = Probes::start(&addresses, &keys);
+    wait::sleep(period);
+    let quiet = probes.stop()?;
 
-    let watch = Watch::start(&addresses, &keys);
-    let mover = Mover::start(context, &cluster);
-    wait::let_pass(quiet_for);
-    mover.stop()?;
-    let moving = watch.stop()?;
-    await_quiet(context, &cluster, 0)?;
+    let probes = Probes::start(&addresses, &keys);
+    let migrator = Migrator::start(context, &cluster);
+    wait::sleep(period);
+    migrator.stop()?;
+    let moving = probes.stop()?;
+    await_migrations(context, &cluster, 0)?;
 
-    let watch = Watch::start(&addresses, &keys);
-    let alone = kill_in_turn(context, &mut cluster, context.amount(kills, 0))?;
-    let killed = watch.stop()?;
+    let probes = Probes::start(&addresses, &keys);
+    let kills_only = kill_in_turn(context, &mut cluster, context.scaled(kills, 0))?;
+    let killed = probes.stop()?;
 
-    let watch = Watch::start(&addresses, &keys);
-    let mover = Mover::start(context, &cluster);
+    let probes = Probes::start(&addresses, &keys);
+    let migrator = Migrator::start(context, &cluster);
     let with_moves = kill_in_turn(context, &mut cluster, kills)?;
-    let moves = mover.stop()?;
-    let both = watch.stop()?;
-    await_quiet(context, &cluster, 0)?;
+    let moves = migrator.stop()?;
+    let both = probes.stop()?;
+    await_migrations(context, &cluster, 0)?;
     cluster.stop()?;
 
     let mut times = Vec::new();
     for (name, found, kills) in
-        [("kills", &killed, &alone), ("kills_and_moves", &both, &with_moves)]
+        [("kills", &killed, &kills_only), ("kills_and_moves", &both, &with_moves)]
     {
-        let (kept, gaps, errors) = judge(found, kills);
+        let (unaffected, gaps, errors) = classify(found, kills);
         ensure!(errors.is_empty(), "{name}: {} errors, first {:?}", errors.len(), errors.first());
-        times.push((name, kept, gaps));
+        times.push((name, unaffected, gaps));
     }
-    let p999 = |latencies: &[Duration]| share(latencies, 0.999).as_secs_f64() * 1e3;
-    let all = |found: &[Watched]| -> Vec<Duration> {
-        found.iter().flat_map(|one| &one.seen).map(|seen| seen.answered - seen.called).collect()
+    let p999 = |latencies: &[Duration]| quantile(latencies, 0.999).as_secs_f64() * 1e3;
+    let all = |found: &[Probe]| -> Vec<Duration> {
+        found
+            .iter()
+            .flat_map(|probe| &probe.timings)
+            .map(|timings| timings.completed_at - timings.invoked_at)
+            .collect()
     };
     let (base, with) = (p999(&all(&quiet)), p999(&all(&moving)));
-    let mut figures = Figures::from_iter([
+    let mut measurements = Measurements::from_iter([
         ("p999_ms_quiet".to_string(), round(base)),
         ("p999_ms_moves".to_string(), round(with)),
         ("moves_meanwhile".to_string(), moves.into()),
     ]);
-    for (name, kept, gaps) in &times {
+    for (name, unaffected, gaps) in &times {
         let millis = |gap: &Duration| gap.as_millis() as u64;
-        figures.insert(format!("p999_ms_leader_kept_{name}"), round(p999(kept)));
-        figures.insert(format!("gap_median_ms_{name}"), millis(&share(gaps, 0.5)).into());
-        figures.insert(format!("gap_most_ms_{name}"), millis(&share(gaps, 1.0)).into());
-        figures.insert(format!("gaps_{name}"), gaps.len().into());
+        measurements.insert(format!("p999_ms_leader_kept_{name}"), round(p999(unaffected)));
+        measurements.insert(format!("gap_median_ms_{name}"), millis(&quantile(gaps, 0.5)).into());
+        measurements.insert(format!("gap_most_ms_{name}"), millis(&quantile(gaps, 1.0)).into());
+        measurements.insert(format!("gaps_{name}"), gaps.len().into());
     }
-    println!("{}", json!(figures));
+    println!("{}", json!(measurements));
     if !context.small {
-        let median = share(&times[1].2, 0.5).as_millis() as u64;
+        let median = quantile(&times[1].2, 0.5).as_millis() as u64;
         ensure!(median < GAP_MEDIAN_MAX_MS, "half of the gaps are longer than {median} ms");
-        let kept = p999(&times[1].1);
-        for (name, found) in [("with moves", with), ("with moves and kills", kept)] {
+        let unaffected = p999(&times[1].1);
+        for (name, found) in [("with moves", with), ("with moves and kills", unaffected)] {
             ensure!(
                 found <= FACTOR_MAX * base,
                 "p99.9 {name}, where no leader was lost: {found} ms; without: {base} ms"
             );
         }
     }
-    Ok(figures)
+    Ok(measurements)
 }
 
 fn round(millis: f64) -> serde_json::Value {
@@ -141,10 +145,10 @@ fn round(millis: f64) -> serde_json::Value {
 }
 
 /// Returns the quantile `share` of `durations`.
-fn share(durations: &[Duration], share: f64) -> Duration {
+fn quantile(durations: &[Duration], quantile: f64) -> Duration {
     let mut sorted = durations.to_vec();
     sorted.sort_unstable();
-    let at = (sorted.len() as f64 * share).ceil() as usize;
+    let at = (sorted.len() as f64 * quantile).ceil() as usize;
     sorted.get(at.saturating_sub(1)).copied().unwrap_or_default()
 }
 
@@ -155,7 +159,7 @@ fn keys(client: &mut Client) -> Result<BTreeMap<u32, String>> {
         let key = format!("count:{number}");
         let slot = slots_of(client, std::slice::from_ref(&key))?.first().copied();
         let slot = slot.context("a slot")?;
-        let moves = MOVED.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+        let moves = MIGRATED_RANGES.iter().any(|(first, last)| (*first..=*last).contains(&slot));
         // At bootstrap, each group owns a third of the slots, in group order.
         let group = 1 + u32::from(slot) * 3 / 16_384;
         if !moves {
@@ -176,7 +180,7 @@ fn fill(client: &mut Client) -> Result<()> {
         let key = format!("fill:{number}");
         let slot = slots_of(client, std::slice::from_ref(&key))?.first().copied();
         let slot = slot.context("a slot")?;
-        if MOVED.iter().any(|(first, last)| (*first..=*last).contains(&slot)) {
+        if MIGRATED_RANGES.iter().any(|(first, last)| (*first..=*last).contains(&slot)) {
             ensure!(client.call(&["SET", &key, &value])?.is_ok(), "SET {key}");
             filled += 1;
         }
@@ -188,65 +192,69 @@ fn fill(client: &mut Client) -> Result<()> {
 }
 
 /// Latency probes: one closed-loop client per group and node.
-struct Watch {
+struct Probes {
     stop: Arc<AtomicBool>,
-    clients: Vec<JoinHandle<Watched>>,
+    clients: Vec<JoinHandle<Probe>>,
 }
 
-impl Watch {
-    fn start(nodes: &[SocketAddr], keys: &BTreeMap<u32, String>) -> Watch {
+impl Probes {
+    fn start(nodes: &[SocketAddr], keys: &BTreeMap<u32, String>) -> Probes {
         let stop = Arc::new(AtomicBool::new(false));
         let mut clients = Vec::new();
         for (node, address) in nodes.iter().copied().enumerate() {
             for (group, key) in keys {
                 let (group, key, stop) = (*group, key.clone(), Arc::clone(&stop));
                 clients.push(std::thread::spawn(move || {
-                    let mut watched = Watched { group, node, seen: Vec::new(), errors: Vec::new() };
+                    let mut probe = Probe { group, node, timings: Vec::new(), errors: Vec::new() };
                     let mut connection = None;
                     while !stop.load(Ordering::Relaxed) {
-                        watched.step(address, &key, &mut connection);
+                        probe.step(address, &key, &mut connection);
                     }
-                    watched
+                    probe
                 }));
             }
         }
-        Watch { stop, clients }
+        Probes { stop, clients }
     }
 
-    fn stop(self) -> Result<Vec<Watched>> {
+    fn stop(self) -> Result<Vec<Probe>> {
         self.stop.store(true, Ordering::Relaxed);
-        let join = |client: JoinHandle<Watched>| {
+        let join = |client: JoinHandle<Probe>| {
             client.join().map_err(|_| anyhow::anyhow!("a client panicked"))
         };
         self.clients.into_iter().map(join).collect()
     }
 }
 
-impl Watched {
+impl Probe {
     fn step(&mut self, address: SocketAddr, key: &str, connection: &mut Option<Client>) {
         let Some(client) = connection else {
             match Client::connect(address) {
                 Ok(client) => *connection = Some(client),
-                Err(_) => wait::let_pass(RECONNECT),
+                Err(_) => wait::sleep(RECONNECT_BACKOFF),
             }
             return;
         };
-        let called = Instant::now();
+        let invoked_at = Instant::now();
         match client.call(&["INCR", key]) {
-            Ok(Reply::Integer(_)) => self.seen.push(Seen { called, answered: Instant::now() }),
-            Ok(other) => self.errors.push((called, format!("{other:?}"))),
+            Ok(Reply::Integer(_)) => {
+                self.timings.push(Timing { invoked_at, completed_at: Instant::now() })
+            }
+            Ok(other) => self.errors.push((invoked_at, format!("{other:?}"))),
             Err(error) => {
                 *connection = None;
-                self.errors.push((called, error.to_string()));
+                self.errors.push((invoked_at, error.to_string()));
             }
         }
     }
 
     /// Returns the longest gap between successes that overlaps the outage.
     fn gap(&self, kill: &Kill) -> Option<Duration> {
-        let pairs = self.seen.windows(2).map(|pair| (pair[0].answered, pair[1].answered));
-        let touching = pairs.filter(|(earlier, later)| *later >= kill.from && *earlier <= kill.to);
-        touching.map(|(earlier, later)| later - earlier).max()
+        let pairs =
+            self.timings.windows(2).map(|pair| (pair[0].completed_at, pair[1].completed_at));
+        let overlapping =
+            pairs.filter(|(earlier, later)| *later >= kill.from && *earlier <= kill.to);
+        overlapping.map(|(earlier, later)| later - earlier).max()
     }
 }
 
@@ -257,15 +265,15 @@ fn kill_in_turn(context: &Context, cluster: &mut Cluster, kills: usize) -> Resul
         let node = at % cluster.nodes().len();
         let witness = (node + 1) % cluster.nodes().len();
         let mut before = None;
-        let led = wait::until("leaders of all groups that stay", LEADERS_MAX, || {
+        let led = wait::until("stable leaders in all groups", LEADER_TIMEOUT, || {
             let Ok(status) = cluster.status(witness) else { return Ok(None) };
             let leaders: Option<Vec<u64>> =
                 status.groups.iter().map(|group| group.leader).collect();
             // Leadership may still be moving to its preferred node.
-            let stay = leaders.is_some() && leaders == before;
+            let is_stable = leaders.is_some() && leaders == before;
             before = leaders;
-            if !stay {
-                wait::let_pass(SETTLED);
+            if !is_stable {
+                wait::sleep(STABLE_PERIOD);
                 return Ok(None);
             }
             let id = cluster.nodes()[node].id;
@@ -274,10 +282,10 @@ fn kill_in_turn(context: &Context, cluster: &mut Cluster, kills: usize) -> Resul
         })?;
         let from = Instant::now();
         cluster.kill(node)?;
-        wait::let_pass(DEAD);
+        wait::sleep(DOWNTIME);
         cluster.restart(context, node)?;
         let to = Instant::now();
-        wait::let_pass(ALIVE);
+        wait::sleep(UPTIME);
         done.push(Kill { node, led, from, to });
     }
     Ok(done)
@@ -285,67 +293,70 @@ fn kill_in_turn(context: &Context, cluster: &mut Cluster, kills: usize) -> Resul
 
 /// Returns the latencies of groups that kept their leader, the gaps of groups that lost it, and the
 /// errors. Only clients of surviving nodes count.
-fn judge(found: &[Watched], kills: &[Kill]) -> (Vec<Duration>, Vec<Duration>, Vec<String>) {
-    let (mut kept, mut gaps, mut errors) = (Vec::new(), Vec::new(), Vec::new());
+fn classify(probes: &[Probe], kills: &[Kill]) -> (Vec<Duration>, Vec<Duration>, Vec<String>) {
+    let (mut unaffected, mut gaps, mut errors) = (Vec::new(), Vec::new(), Vec::new());
     for kill in kills {
-        let others = found.iter().filter(|one| one.node != kill.node);
-        for one in others.clone().filter(|one| !kill.led.contains(&one.group)) {
-            let during = |seen: &&Seen| seen.answered >= kill.from && seen.called <= kill.to;
-            let during = one.seen.iter().filter(during);
-            kept.extend(during.map(|seen| seen.answered - seen.called));
+        let others = probes.iter().filter(|probe| probe.node != kill.node);
+        for probe in others.clone().filter(|probe| !kill.led.contains(&probe.group)) {
+            let during = |timings: &&Timing| {
+                timings.completed_at >= kill.from && timings.invoked_at <= kill.to
+            };
+            let during = probe.timings.iter().filter(during);
+            unaffected.extend(during.map(|timings| timings.completed_at - timings.invoked_at));
         }
         for group in kill.led.iter().filter(|group| **group > 0) {
-            let of = others.clone().filter(|one| one.group == *group);
-            let found: Vec<Duration> = of.filter_map(|one| one.gap(kill)).collect();
-            println!("node {} killed: group {group} waited {found:?}", kill.node + 1);
-            gaps.extend(found);
+            let in_group = others.clone().filter(|probe| probe.group == *group);
+            let probes: Vec<Duration> = in_group.filter_map(|probe| probe.gap(kill)).collect();
+            println!("node {} killed: group {group} waited {probes:?}", kill.node + 1);
+            gaps.extend(probes);
         }
-        for one in others {
+        for probe in others {
             let during = |(at, _): &&(Instant, String)| *at >= kill.from && *at <= kill.to;
-            errors.extend(one.errors.iter().filter(during).map(|(_, what)| what.clone()));
+            errors.extend(probe.errors.iter().filter(during).map(|(_, error)| error.clone()));
         }
     }
-    (kept, gaps, errors)
+    (unaffected, gaps, errors)
 }
 
 /// A background thread that repeatedly swaps two slot ranges between two groups.
-struct Mover {
+struct Migrator {
     stop: Arc<AtomicBool>,
     work: JoinHandle<u32>,
 }
 
-impl Mover {
-    fn start(context: &Context, cluster: &Cluster) -> Mover {
+impl Migrator {
+    fn start(context: &Context, cluster: &Cluster) -> Migrator {
         let stop = Arc::new(AtomicBool::new(false));
-        let told = Arc::clone(&stop);
+        let stop_flag = Arc::clone(&stop);
         let binary = context.binary.clone();
         let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.grpc).collect();
         let work = std::thread::spawn(move || {
             let mut done = 0;
             for turn in 0usize.. {
-                if told.load(Ordering::Relaxed) {
+                if stop_flag.load(Ordering::Relaxed) {
                     break;
                 }
-                for (at, (first, last)) in MOVED.iter().enumerate() {
+                for (at, (first, last)) in MIGRATED_RANGES.iter().enumerate() {
                     let to = GROUPS[1 + (turn + at + 1) % 2].to_string();
-                    let said = crate::program::Program::new(&binary)
+                    let output = crate::program::Program::new(&binary)
                         .args(["cluster", "move", "--slots", &format!("{first}-{last}")])
                         .args(["--to", &to, "--timeout", "10", "--addr"])
                         .args([addresses[turn % addresses.len()].to_string()])
-                        .output_within(Duration::from_secs(60));
+                        .output_with_timeout(Duration::from_secs(60));
                     // The command fails if its node was just killed.
-                    done += u32::from(said.is_ok());
+                    done += u32::from(output.is_ok());
                 }
             }
             done
         });
-        Mover { stop, work }
+        Migrator { stop, work }
     }
 
     fn stop(self) -> Result<u32> {
         self.stop.store(true, Ordering::Relaxed);
-        let done = self.work.join().map_err(|_| anyhow::anyhow!("the mover panicked"))?;
-        ensure!(done > 0, "no move was carried out meanwhile");
+        let done =
+            self.work.join().map_err(|_| anyhow::anyhow!("the migration thread panicked"))?;
+        ensure!(done > 0, "no migration completed during the measurement");
         Ok(done)
     }
 }
@@ -355,34 +366,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_those_of_sorted_durations() {
+    fn computes_quantiles() {
         let millis: Vec<Duration> = (1..=1000).rev().map(Duration::from_millis).collect();
-        assert_eq!(share(&millis, 0.999), Duration::from_millis(999));
-        assert_eq!(share(&millis, 0.5), Duration::from_millis(500));
-        assert_eq!(share(&millis, 1.0), Duration::from_millis(1000));
-        assert_eq!(share(&[], 0.5), Duration::ZERO);
+        assert_eq!(quantile(&millis, 0.999), Duration::from_millis(999));
+        assert_eq!(quantile(&millis, 0.5), Duration::from_millis(500));
+        assert_eq!(quantile(&millis, 1.0), Duration::from_millis(1000));
+        assert_eq!(quantile(&[], 0.5), Duration::ZERO);
     }
 
     #[test]
-    fn a_kill_is_felt_by_the_group_that_lost_its_leader() {
+    fn kill_affects_only_groups_that_lost_leader() {
         let start = Instant::now();
         let at = |millis: u64| start + Duration::from_millis(millis);
-        let watched = |group: u32, times: &[(u64, u64)]| Watched {
+        let probe = |group: u32, times: &[(u64, u64)]| Probe {
             group,
             node: 1,
-            seen: times
+            timings: times
                 .iter()
-                .map(|(called, answered)| Seen { called: at(*called), answered: at(*answered) })
+                .map(|(invoked_at, completed_at)| Timing {
+                    invoked_at: at(*invoked_at),
+                    completed_at: at(*completed_at),
+                })
                 .collect(),
             errors: vec![(at(5), "early".into()), (at(150), "in time".into())],
         };
-        let found = [watched(1, &[(0, 2), (90, 95), (95, 400)]), watched(2, &[(100, 103)])];
+        let probes = [probe(1, &[(0, 2), (90, 95), (95, 400)]), probe(2, &[(100, 103)])];
         let kill = Kill { node: 0, led: [0, 1].into(), from: at(96), to: at(500) };
-        let (kept, gaps, errors) = judge(&found, &[kill]);
-        assert_eq!(kept, [Duration::from_millis(3)]);
+        let (unaffected, gaps, errors) = classify(&probes, &[kill]);
+        assert_eq!(unaffected, [Duration::from_millis(3)]);
         assert_eq!(gaps, [Duration::from_millis(305)]);
         assert_eq!(errors, ["in time", "in time"]);
         let own = Kill { node: 1, led: [1].into(), from: at(0), to: at(500) };
-        assert!(judge(&found, &[own]).1.is_empty());
+        assert!(classify(&probes, &[own]).1.is_empty());
     }
 }

@@ -10,20 +10,20 @@ use crate::acceptance::failover::stock_clients::{ioredis, redis_py};
 use crate::acceptance::{Context, wait};
 use crate::program::{Group, Program};
 
-const BUILD_MAX: Duration = Duration::from_secs(600);
-const BEGIN_MAX: Duration = Duration::from_secs(30);
-const END_MAX: Duration = Duration::from_secs(120);
+const BUILD_TIMEOUT: Duration = Duration::from_secs(600);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Paths of the installed stock clients.
-pub struct Stock {
+pub struct StockClients {
     python: PathBuf,
     redis_py: PathBuf,
     ioredis: PathBuf,
 }
 
-impl Stock {
-    pub fn install(context: &Context) -> Result<Stock> {
-        Ok(Stock {
+impl StockClients {
+    pub fn install(context: &Context) -> Result<StockClients> {
+        Ok(StockClients {
             python: redis_py(context)?,
             redis_py: context.root.join("tests/clients/redis-py/cluster.py"),
             ioredis: ioredis(context)?.join("cluster.js"),
@@ -31,9 +31,9 @@ impl Stock {
     }
 
     /// Runs the scripts without load, which exercises each kind of command once.
-    pub fn try_everything(&self, ports: &[String]) -> Result<()> {
+    pub fn run_smoke_tests(&self, ports: &[String]) -> Result<()> {
         for program in [self.redis_py(), self.ioredis()] {
-            print!("{}", program.args(ports).output_within(END_MAX)?);
+            print!("{}", program.args(ports).output_with_timeout(EXIT_TIMEOUT)?);
         }
         Ok(())
     }
@@ -47,45 +47,49 @@ impl Stock {
     }
 
     /// Starts the redis-py and ioredis load generators.
-    pub fn load(&self, context: &Context, ports: &[String]) -> Result<Vec<Running>> {
+    pub fn load(&self, context: &Context, ports: &[String]) -> Result<Vec<LoadGenerator>> {
         Ok(vec![
-            Running::start(context, "redis-py", self.redis_py().args(["--load"]).args(ports))?,
-            Running::start(context, "ioredis", self.ioredis().args(["--load"]).args(ports))?,
+            LoadGenerator::start(
+                context,
+                "redis-py",
+                self.redis_py().args(["--load"]).args(ports),
+            )?,
+            LoadGenerator::start(context, "ioredis", self.ioredis().args(["--load"]).args(ports))?,
         ])
     }
 }
 
 /// Starts the native client's load generator.
-pub fn native(context: &Context, addresses: &[SocketAddr]) -> Result<Running> {
+pub fn native(context: &Context, addresses: &[SocketAddr]) -> Result<LoadGenerator> {
     if !context.small {
         Program::new("cargo")
             .args(["build", "--release", "--quiet", "--locked", "-p", "kontiki"])
             .args(["--example", "load"])
-            .in_directory(&context.root)
-            .output_within(BUILD_MAX)?;
+            .current_dir(&context.root)
+            .output_with_timeout(BUILD_TIMEOUT)?;
     }
-    let folder = context.binary.parent().context("the binary is in a folder")?;
+    let dir = context.binary.parent().context("the binary has a parent directory")?;
     let addresses = addresses.iter().map(SocketAddr::to_string);
-    Running::start(context, "native", Program::new(folder.join("examples/load")).args(addresses))
+    LoadGenerator::start(context, "native", Program::new(dir.join("examples/load")).args(addresses))
 }
 
 /// A running load generator.
-pub struct Running {
+pub struct LoadGenerator {
     name: &'static str,
     group: Group,
     log: PathBuf,
 }
 
-impl Running {
+impl LoadGenerator {
     /// Spawns the load generator and waits until it is writing.
-    fn start(context: &Context, name: &'static str, program: Program) -> Result<Running> {
+    fn start(context: &Context, name: &'static str, program: Program) -> Result<LoadGenerator> {
         let log = context.scratch.join(name);
-        let group = program.spawn_logged_with_input(&log)?;
-        let mut running = Running { name, group, log };
-        wait::until("the beginning of a load", BEGIN_MAX, || {
-            let has_begun = read(&running.log, "out").starts_with("begun");
+        let group = program.spawn_logged_with_stdin(&log)?;
+        let mut running = LoadGenerator { name, group, log };
+        wait::until("the load generator to start", START_TIMEOUT, || {
+            let has_started = read(&running.log, "out").starts_with("begun");
             running.check()?;
-            Ok(has_begun.then_some(()))
+            Ok(has_started.then_some(()))
         })?;
         Ok(running)
     }
@@ -93,7 +97,7 @@ impl Running {
     /// Fails if the process has exited. While its stdin is open, it only exits on an error.
     pub fn check(&mut self) -> Result<()> {
         if !self.group.is_running() {
-            bail!("{} has ended:\n{}{}", self.name, read(&self.log, "out"), read(&self.log, "err"));
+            bail!("{} exited:\n{}{}", self.name, read(&self.log, "out"), read(&self.log, "err"));
         }
         Ok(())
     }
@@ -102,17 +106,17 @@ impl Running {
     /// milliseconds.
     pub fn stop(mut self) -> Result<u64> {
         self.check()?;
-        self.group.close_input();
-        let status = self.group.wait(END_MAX).with_context(|| self.name)?;
-        let (said, errors) = (read(&self.log, "out"), read(&self.log, "err"));
+        self.group.close_stdin();
+        let status = self.group.wait(EXIT_TIMEOUT).with_context(|| self.name)?;
+        let (output, errors) = (read(&self.log, "out"), read(&self.log, "err"));
         if !status.success() {
-            bail!("{} ended with {status}:\n{said}{errors}", self.name);
+            bail!("{} exited with {status}:\n{output}{errors}", self.name);
         }
-        let last = said.lines().last().unwrap_or_default();
+        let last = output.lines().last().unwrap_or_default();
         println!("{last}");
         let longest = last.rsplit_once("longest ").and_then(|(_, text)| text.strip_suffix(" ms"));
         let longest = longest.and_then(|text| text.parse().ok());
-        longest.with_context(|| format!("{} did not say how long it waited: {last}", self.name))
+        longest.with_context(|| format!("{} did not report its maximum latency: {last}", self.name))
     }
 }
 

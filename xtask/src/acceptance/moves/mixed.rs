@@ -21,35 +21,35 @@ const TURNS_PER_KEY: u64 = 200;
 /// A running workload. Each client has its own hash tag.
 pub struct Mixed {
     stop: Arc<AtomicBool>,
-    clients: Vec<JoinHandle<Result<Done>>>,
+    clients: Vec<JoinHandle<Result<ClientStats>>>,
 }
 
 /// A client's final statistics.
-pub struct Done {
+pub struct ClientStats {
     tag: String,
     turns: u64,
     /// Counts of `MOVED` and `TRYAGAIN` replies.
     pub moved: u64,
-    pub told_to_wait: u64,
+    pub try_again: u64,
 }
 
 /// A standalone or cluster-aware connection.
-enum Way {
-    Plain(Client),
-    ByMap(ClusterClient),
+enum Connection {
+    Standalone(Client),
+    ClusterAware(ClusterClient),
 }
 
-impl Way {
-    fn call(&mut self, words: &[&str]) -> Result<Reply> {
+impl Connection {
+    fn call(&mut self, args: &[&str]) -> Result<Reply> {
         match self {
-            Way::Plain(client) => Ok(client.call(words)?),
-            Way::ByMap(client) => client.call(words),
+            Connection::Standalone(client) => Ok(client.call(args)?),
+            Connection::ClusterAware(client) => client.call(args),
         }
     }
 
     fn transaction(&mut self, commands: &[&[&str]]) -> Result<Reply> {
         match self {
-            Way::Plain(client) => {
+            Connection::Standalone(client) => {
                 ensure!(client.call(&["MULTI"])?.is_ok(), "MULTI");
                 for command in commands {
                     let reply = client.call(command)?;
@@ -57,7 +57,7 @@ impl Way {
                 }
                 Ok(client.call(&["EXEC"])?)
             }
-            Way::ByMap(client) => client.transaction(commands),
+            Connection::ClusterAware(client) => client.transaction(commands),
         }
     }
 }
@@ -74,23 +74,23 @@ impl Mixed {
                 let mut plain = Client::connect(address)?;
                 let slots = slots_of(&mut plain, std::slice::from_ref(&tag))?;
                 let slot = *slots.first().context("a slot")?;
-                let mut way = match is_plain {
-                    true => Way::Plain(plain),
-                    false => Way::ByMap(ClusterClient::connect(address, slot)?),
+                let mut connection = match is_plain {
+                    true => Connection::Standalone(plain),
+                    false => Connection::ClusterAware(ClusterClient::connect(address, slot)?),
                 };
                 let mut turns = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    turn(&mut way, &tag, turns + 1).with_context(|| {
+                    turn(&mut connection, &tag, turns + 1).with_context(|| {
                         let kind = if is_plain { "plain" } else { "cluster" };
                         format!("{kind} client {client}, turn {}", turns + 1)
                     })?;
                     turns += 1;
                 }
-                let (moved, told_to_wait) = match way {
-                    Way::Plain(_) => (0, 0),
-                    Way::ByMap(client) => (client.moved, client.told_to_wait),
+                let (moved, try_again) = match connection {
+                    Connection::Standalone(_) => (0, 0),
+                    Connection::ClusterAware(client) => (client.moved, client.try_again),
                 };
-                Ok(Done { tag, turns, moved, told_to_wait })
+                Ok(ClientStats { tag, turns, moved, try_again })
             })
         });
         let clients = clients.collect();
@@ -101,9 +101,9 @@ impl Mixed {
     ///
     /// # Errors
     /// Returns the first client error.
-    pub fn stop(self) -> Result<Vec<Done>> {
+    pub fn stop(self) -> Result<Vec<ClientStats>> {
         self.stop.store(true, Ordering::Relaxed);
-        let join = |client: JoinHandle<Result<Done>>| {
+        let join = |client: JoinHandle<Result<ClientStats>>| {
             client.join().map_err(|_| anyhow::anyhow!("a client panicked"))?
         };
         self.clients.into_iter().map(join).collect()
@@ -116,28 +116,28 @@ fn text_key(tag: &str, turn: u64) -> String {
 
 /// Runs one iteration: `INCR`, `APPEND`, a transaction of `INCR` and `SETBIT`, and `SET` with a
 /// TTL.
-fn turn(client: &mut Way, tag: &str, turn: u64) -> Result<()> {
-    let (alone, text) = (format!("i:{tag}"), text_key(tag, turn));
-    let (count, bits, brief) = (format!("n:{tag}"), format!("s:{tag}"), format!("b:{tag}"));
+fn turn(client: &mut Connection, tag: &str, turn: u64) -> Result<()> {
+    let (counter, text) = (format!("i:{tag}"), text_key(tag, turn));
+    let (count, bits, expiring) = (format!("n:{tag}"), format!("s:{tag}"), format!("b:{tag}"));
     let number = turn.to_string();
-    let reply = client.call(&["INCR", &alone])?;
-    ensure!(reply == Reply::Integer(turn as i64), "INCR answered {reply:?}");
+    let reply = client.call(&["INCR", &counter])?;
+    ensure!(reply == Reply::Integer(turn as i64), "INCR returned {reply:?}");
     let reply = client.call(&["APPEND", &text, &format!("{number} ")])?;
-    ensure!(matches!(reply, Reply::Integer(1..)), "APPEND answered {reply:?}");
+    ensure!(matches!(reply, Reply::Integer(1..)), "APPEND returned {reply:?}");
     let commands: &[&[&str]] = &[&["INCR", &count], &["SETBIT", &bits, &number, "1"]];
     let replies = client.transaction(commands)?;
     let expected = Reply::Array(vec![Reply::Integer(turn as i64), Reply::Integer(0)]);
-    ensure!(replies == expected, "EXEC answered {replies:?}");
-    let reply = client.call(&["SET", &brief, &number, "PX", "600000"])?;
-    ensure!(reply.is_ok(), "SET PX answered {reply:?}");
-    let reply = client.call(&["GET", &brief])?;
-    ensure!(reply == Reply::Bulk(number.into_bytes()), "GET answered {reply:?}");
+    ensure!(replies == expected, "EXEC returned {replies:?}");
+    let reply = client.call(&["SET", &expiring, &number, "PX", "600000"])?;
+    ensure!(reply.is_ok(), "SET PX returned {reply:?}");
+    let reply = client.call(&["GET", &expiring])?;
+    ensure!(reply == Reply::Bulk(number.into_bytes()), "GET returned {reply:?}");
     Ok(())
 }
 
 /// Checks the store against the clients' statistics, and returns the total iteration count.
-pub fn verify(client: &mut Client, mixed: &[Done]) -> Result<u64> {
-    for Done { tag, turns, .. } in mixed {
+pub fn verify(client: &mut Client, mixed: &[ClientStats]) -> Result<u64> {
+    for ClientStats { tag, turns, .. } in mixed {
         for counter in ["i", "n"] {
             let count = client.call(&["GET", &format!("{counter}:{tag}")])?;
             let expected = Reply::Bulk(turns.to_string().into_bytes());
@@ -147,17 +147,17 @@ pub fn verify(client: &mut Client, mixed: &[Done]) -> Result<u64> {
             let numbers = first.max(1)..(first + TURNS_PER_KEY).min(turns + 1);
             let expected: String = numbers.map(|number| format!("{number} ")).collect();
             let text = client.call(&["GET", &text_key(tag, first)])?;
-            let is_right = match &text {
+            let matches_expected = match &text {
                 Reply::Bulk(bytes) => *bytes == expected.as_bytes(),
                 Reply::Nil => expected.is_empty(),
                 _ => false,
             };
-            ensure!(is_right, "{}: {text:?} instead of {expected}", text_key(tag, first));
+            ensure!(matches_expected, "{}: {text:?} instead of {expected}", text_key(tag, first));
         }
         let bits = client.call(&["BITCOUNT", &format!("s:{tag}")])?;
         ensure!(bits == Reply::Integer(*turns as i64), "{tag}: {bits:?} bits of {turns}");
-        let left = client.call(&["PTTL", &format!("b:{tag}")])?;
-        ensure!(matches!(left, Reply::Integer(1..=600_000)), "{tag}: {left:?} ms to live");
+        let ttl = client.call(&["PTTL", &format!("b:{tag}")])?;
+        ensure!(matches!(ttl, Reply::Integer(1..=600_000)), "{tag}: {ttl:?} ms to live");
     }
-    Ok(mixed.iter().map(|one| one.turns).sum())
+    Ok(mixed.iter().map(|stats| stats.turns).sum())
 }

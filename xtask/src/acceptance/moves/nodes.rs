@@ -10,35 +10,35 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::load_generators::{Running, Stock, native};
+use super::load_generators::{LoadGenerator, StockClients, native};
 use super::shards::{cluster_command, masters};
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::dataset::{Data, fill};
-use crate::acceptance::load::{Disturbance, Load};
-use crate::acceptance::{Context, Figures, needs, wait};
+use crate::acceptance::dataset::{Dataset, fill};
+use crate::acceptance::load::{Load, Outage};
+use crate::acceptance::{Context, Measurements, require_programs, wait};
 
 /// Workload time before and after each change.
-const ALONE: Duration = Duration::from_millis(1_500);
+const STEADY_PERIOD: Duration = Duration::from_millis(1_500);
 
 /// Deadline for leader balancing after a node joins or leaves.
-const SPREAD_MAX: Duration = Duration::from_secs(20);
+const BALANCE_TIMEOUT: Duration = Duration::from_secs(20);
 
 const MEDIAN_MAX: Duration = Duration::from_millis(500);
 const GAP_MAX: Duration = Duration::from_secs(2);
 
 /// An index that matches no node, so errors from all clients count.
-const NOBODY: usize = usize::MAX;
+const NO_NODE: usize = usize::MAX;
 
 /// The index and id of the node to remove.
-const LEAVER: (usize, u64) = (2, 3);
-const NEWCOMER: u64 = 4;
+const REMOVED_NODE: (usize, u64) = (2, 3);
+const NEW_NODE_ID: u64 = 4;
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    needs(&["python3", "node", "npm"])?;
-    let stock = Stock::install(context)?;
-    let mut cluster = Cluster::start_sharded(context, context.amount(8, 4))?;
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    require_programs(&["python3", "node", "npm"])?;
+    let stock = StockClients::install(context)?;
+    let mut cluster = Cluster::start_sharded(context, context.scaled(8, 4))?;
     let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.resp).collect();
-    fill(&addresses, Data { keys: context.amount(200_000, 10_000), value_bytes: 4096 })?;
+    fill(&addresses, Dataset { keys: context.scaled(200_000, 10_000), value_bytes: 4096 })?;
     // Cluster-aware clients discover the other nodes; standalone clients stay on these two.
     let stay: Vec<_> = cluster.nodes()[..2].iter().map(|node| (node.resp, node.grpc)).collect();
     let (resp, grpc): (Vec<SocketAddr>, Vec<SocketAddr>) = stay.into_iter().unzip();
@@ -48,23 +48,28 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
     let plain = Load::start(&resp);
     let mut changes = Changes(Vec::new());
 
-    wait::let_pass(ALONE);
-    changes.note(NOBODY, || {
-        let joined = cluster.join(context, NEWCOMER)?;
-        cluster_command(context, &cluster, 0, &["add-node", "--id", &NEWCOMER.to_string()])?;
+    wait::sleep(STEADY_PERIOD);
+    changes.record(NO_NODE, || {
+        let joined = cluster.join(context, NEW_NODE_ID)?;
+        cluster_command(context, &cluster, 0, &["add-node", "--id", &NEW_NODE_ID.to_string()])?;
         await_masters(&cluster, &[0, 1, 2, joined])
     })?;
     check(&mut aware)?;
-    changes.note(NOBODY, || {
-        cluster_command(context, &cluster, 1, &["remove-node", "--id", &LEAVER.1.to_string()])?;
-        cluster.await_end(LEAVER.0)
+    changes.record(NO_NODE, || {
+        cluster_command(
+            context,
+            &cluster,
+            1,
+            &["remove-node", "--id", &REMOVED_NODE.1.to_string()],
+        )?;
+        cluster.await_exit(REMOVED_NODE.0)
     })?;
-    forgotten(&cluster)?;
+    check_removed(&cluster)?;
     check(&mut aware)?;
 
-    let rounds = context.amount(4, 1);
+    let rounds = context.scaled(4, 1);
     for node in (0..rounds).flat_map(|_| [0, 1, 3]) {
-        changes.note(node, || {
+        changes.record(node, || {
             cluster.terminate(node)?;
             cluster.restart(context, node)
         })?;
@@ -72,64 +77,67 @@ pub(super) fn run(context: &Context) -> Result<Figures> {
         check(&mut aware)?;
     }
     let history = plain.stop()?;
-    let waits: Vec<u64> = aware.into_iter().map(Running::stop).collect::<Result<_>>()?;
+    let waits: Vec<u64> = aware.into_iter().map(LoadGenerator::stop).collect::<Result<_>>()?;
     history.verify(&mut cluster.client(1)?)?;
     cluster.stop()?;
 
     let errors = history.errors_at_live_nodes(&changes.0);
     ensure!(errors.is_empty(), "{} errors at other nodes, first: {:?}", errors.len(), errors[0]);
-    let gaps = |which: &[Disturbance]| -> Vec<u64> {
+    let gaps = |which: &[Outage]| -> Vec<u64> {
         which.iter().map(|change| history.gap(change).1.as_millis() as u64).collect()
     };
     let (moves, restarts) = (gaps(&changes.0[..2]), gaps(&changes.0[2..]));
     let mut sorted: Vec<u64> = moves.iter().chain(&restarts).copied().collect();
     sorted.sort_unstable();
-    let (median, most) = (sorted[sorted.len() / 2], sorted.last().copied().unwrap_or_default());
+    let (median, max) = (sorted[sorted.len() / 2], sorted.last().copied().unwrap_or_default());
     let slowest = waits.iter().max().copied().unwrap_or_default();
-    let figures = Figures::from_iter([
+    let measurements = Measurements::from_iter([
         ("acknowledged".to_string(), history.acknowledged().into()),
         ("gap_median_ms".to_string(), median.into()),
         ("gaps_of_one_client_ms_added_removed".to_string(), moves.into()),
         ("gaps_of_one_client_ms_restarts".to_string(), restarts.into()),
         ("longest_turn_ms_redis_py_ioredis_native".to_string(), waits.into()),
     ]);
-    ensure!(median < MEDIAN_MAX.as_millis() as u64, "the median gap is {median} ms: {figures:?}");
-    ensure!(most < GAP_MAX.as_millis() as u64, "a gap of {most} ms: {figures:?}");
-    ensure!(slowest < GAP_MAX.as_millis() as u64, "a turn of {slowest} ms: {figures:?}");
-    Ok(figures)
+    ensure!(
+        median < MEDIAN_MAX.as_millis() as u64,
+        "the median gap is {median} ms: {measurements:?}"
+    );
+    ensure!(max < GAP_MAX.as_millis() as u64, "a gap of {max} ms: {measurements:?}");
+    ensure!(slowest < GAP_MAX.as_millis() as u64, "a turn of {slowest} ms: {measurements:?}");
+    Ok(measurements)
 }
 
 /// The timeline of node changes.
-struct Changes(Vec<Disturbance>);
+struct Changes(Vec<Outage>);
 
 impl Changes {
     /// Applies and records a change, then lets the workload run undisturbed.
-    fn note(&mut self, node: usize, change: impl FnOnce() -> Result<()>) -> Result<()> {
+    fn record(&mut self, node: usize, change: impl FnOnce() -> Result<()>) -> Result<()> {
         let from = Instant::now();
         change()?;
         let to = Instant::now();
-        wait::let_pass(ALONE);
-        self.0.push(Disturbance { node, from, to });
+        wait::sleep(STEADY_PERIOD);
+        self.0.push(Outage { node, from, to });
         Ok(())
     }
 }
 
-fn check(aware: &mut [Running]) -> Result<()> {
-    aware.iter_mut().try_for_each(Running::check)
+fn check(aware: &mut [LoadGenerator]) -> Result<()> {
+    aware.iter_mut().try_for_each(LoadGenerator::check)
 }
 
 /// Waits until each of these nodes reports exactly this set of nodes as masters.
-fn await_masters(cluster: &Cluster, places: &[usize]) -> Result<()> {
-    let name = |place: &usize| match cluster.client(*place).ok()?.call(&["CLUSTER", "MYID"]).ok()? {
+fn await_masters(cluster: &Cluster, nodes: &[usize]) -> Result<()> {
+    let name = |node: &usize| match cluster.client(*node).ok()?.call(&["CLUSTER", "MYID"]).ok()? {
         Reply::Bulk(name) => Some(name),
         _ => None,
     };
-    wait::until("leaders on all nodes", SPREAD_MAX, || {
+    wait::until("leaders on all nodes", BALANCE_TIMEOUT, || {
         // A starting node may reject the request; retry.
-        let expected: Option<BTreeSet<_>> = places.iter().map(name).collect();
+        let expected: Option<BTreeSet<_>> = nodes.iter().map(name).collect();
         let Some(expected) = expected else { return Ok(None) };
-        for place in places {
-            let Ok(mut client) = cluster.client(*place) else { return Ok(None) };
+        for node in nodes {
+            let Ok(mut client) = cluster.client(*node) else { return Ok(None) };
             if masters(&mut client)? != expected {
                 return Ok(None);
             }
@@ -139,17 +147,20 @@ fn await_masters(cluster: &Cluster, places: &[usize]) -> Result<()> {
 }
 
 /// Checks that the removed node is absent from every slot map and status, and cannot restart.
-fn forgotten(cluster: &Cluster) -> Result<()> {
+fn check_removed(cluster: &Cluster) -> Result<()> {
     await_masters(cluster, &[0, 1, 3])?;
-    wait::until("a removed node to be forgotten", SPREAD_MAX, || {
-        for place in [0, 1, 3] {
-            if cluster.status(place)?.nodes.iter().any(|node| node.id == LEAVER.1) {
+    wait::until("the removed node to leave the status", BALANCE_TIMEOUT, || {
+        for node in [0, 1, 3] {
+            if cluster.status(node)?.nodes.iter().any(|node| node.id == REMOVED_NODE.1) {
                 return Ok(None);
             }
         }
         Ok(Some(()))
     })?;
-    let said = cluster.refused_again(LEAVER.0)?;
-    ensure!(said.contains("was removed from"), "a removed node that came back said: {said}");
+    let output = cluster.expect_restart_failure(REMOVED_NODE.0)?;
+    ensure!(
+        output.contains("was removed from"),
+        "unexpected error on restarting the removed node: {output}"
+    );
     Ok(())
 }

@@ -11,7 +11,7 @@ use crate::acceptance::{Context, wait};
 use crate::program::Program;
 
 /// Migration timeout. A few slots take under a second, or several seconds during node failures.
-const MOVE_MAX: Duration = Duration::from_secs(60);
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A subset of the output of `kontiki cluster slots --json`.
 #[derive(Deserialize)]
@@ -30,17 +30,18 @@ pub struct Group {
 impl Slots {
     /// Returns the group that owns `slot`.
     pub fn owner(&self, slot: u16) -> Option<u32> {
-        let has = |group: &&Group| {
+        let owns = |group: &&Group| {
             group.ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot))
         };
-        self.groups.iter().find(has).map(|group| group.id)
+        self.groups.iter().find(owns).map(|group| group.id)
     }
 }
 
 /// Returns the slot map as seen by `node`.
 pub fn slots(context: &Context, cluster: &Cluster, node: usize) -> Result<Slots> {
-    let said = cluster_command(context, cluster, node, &["slots", "--json"])?;
-    serde_json::from_str(&said).with_context(|| format!("slots --json said: {said}"))
+    let output = cluster_command(context, cluster, node, &["slots", "--json"])?;
+    serde_json::from_str(&output)
+        .with_context(|| format!("unexpected output of slots --json: {output}"))
 }
 
 /// Runs `kontiki cluster` against the node at index `node`.
@@ -48,26 +49,26 @@ pub fn cluster_command(
     context: &Context,
     cluster: &Cluster,
     node: usize,
-    words: &[&str],
+    args: &[&str],
 ) -> Result<String> {
-    cluster_command_within(context, cluster, node, words, MOVE_MAX)
+    cluster_command_with_timeout(context, cluster, node, args, MIGRATION_TIMEOUT)
 }
 
 /// Like [`cluster_command`], with a custom timeout.
-pub fn cluster_command_within(
+pub fn cluster_command_with_timeout(
     context: &Context,
     cluster: &Cluster,
     node: usize,
-    words: &[&str],
-    most: Duration,
+    args: &[&str],
+    timeout: Duration,
 ) -> Result<String> {
-    let (command, rest) = words.split_first().context("a command has a name")?;
+    let (command, rest) = args.split_first().context("a command has a name")?;
     Program::new(&context.binary)
         .args(["cluster", command])
         .args(["--addr".to_string(), cluster.nodes()[node].grpc.to_string()])
         .args(["--timeout", "30"])
         .args(rest)
-        .output_within(most)
+        .output_with_timeout(timeout)
 }
 
 /// Returns the slots of `keys`.
@@ -76,7 +77,7 @@ pub fn slots_of(client: &mut Client, keys: &[String]) -> Result<BTreeSet<u16>> {
     for key in keys {
         match client.call(&["CLUSTER", "KEYSLOT", key])? {
             Reply::Integer(slot) => slots.insert(u16::try_from(slot)?),
-            other => bail!("CLUSTER KEYSLOT {key} answered {other:?}"),
+            other => bail!("CLUSTER KEYSLOT {key} returned {other:?}"),
         };
     }
     Ok(slots)
@@ -84,8 +85,8 @@ pub fn slots_of(client: &mut Client, keys: &[String]) -> Result<BTreeSet<u16>> {
 
 /// Formats slots for `--slots`.
 pub fn text(slots: &BTreeSet<u16>) -> String {
-    let words: Vec<String> = slots.iter().map(u16::to_string).collect();
-    words.join(",")
+    let args: Vec<String> = slots.iter().map(u16::to_string).collect();
+    args.join(",")
 }
 
 /// Migrates slots to group `to`, and checks that it owns them.
@@ -107,8 +108,8 @@ pub fn move_to(
 }
 
 /// Waits until no migration is in progress.
-pub fn await_quiet(context: &Context, cluster: &Cluster, node: usize) -> Result<Slots> {
-    wait::until("the end of all moves", MOVE_MAX, || {
+pub fn await_migrations(context: &Context, cluster: &Cluster, node: usize) -> Result<Slots> {
+    wait::until("all migrations to finish", MIGRATION_TIMEOUT, || {
         // A starting node may reject the request; retry.
         let Ok(now) = slots(context, cluster, node) else { return Ok(None) };
         Ok(now.moves.is_empty().then_some(now))
@@ -117,15 +118,15 @@ pub fn await_quiet(context: &Context, cluster: &Cluster, node: usize) -> Result<
 
 /// Returns the cluster ids of the masters in `CLUSTER SLOTS`.
 pub fn masters(client: &mut Client) -> Result<BTreeSet<Vec<u8>>> {
-    let said = client.call(&["CLUSTER", "SLOTS"])?;
+    let reply = client.call(&["CLUSTER", "SLOTS"])?;
     // A node that has just started has no slot map yet.
-    if matches!(&said, Reply::Error(why) if why.starts_with("CLUSTERDOWN")) {
+    if matches!(&reply, Reply::Error(why) if why.starts_with("CLUSTERDOWN")) {
         return Ok(BTreeSet::new());
     }
-    let Reply::Array(ranges) = &said else { bail!("CLUSTER SLOTS answered {said:?}") };
+    let Reply::Array(ranges) = &reply else { bail!("CLUSTER SLOTS returned {reply:?}") };
     let mut names = BTreeSet::new();
     for range in ranges {
-        let Reply::Array(parts) = range else { bail!("CLUSTER SLOTS answered {said:?}") };
+        let Reply::Array(parts) = range else { bail!("CLUSTER SLOTS returned {reply:?}") };
         if let Some(Reply::Array(master)) = parts.get(2)
             && let Some(Reply::Bulk(name)) = master.get(2)
         {

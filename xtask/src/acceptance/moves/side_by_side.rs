@@ -6,39 +6,43 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::time::Duration;
 
-use crate::acceptance::{Context, Figures, needs};
+use crate::acceptance::{Context, Measurements, require_programs};
 use crate::program::Program;
 
-const LIMIT: Duration = Duration::from_secs(15 * 60);
+const TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// Minimum write throughput relative to Redis Cluster with `WAIT 1`.
-const AT_LEAST: f64 = 1.0;
+const RATIO_MIN: f64 = 1.0;
 const COMPARED: &str = "put-64_vs_redis_cluster_wait_1";
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    needs(&["python3", "redis-server", "redis-cli", "etcd"])?;
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    require_programs(&["python3", "redis-server", "redis-cli", "etcd"])?;
     let out = match context.small {
         true => context.scratch.join("kv-sharded.json"),
         false => context.root.join("bench/results/kv-sharded.json"),
     };
-    let said = Program::new("python3")
+    let output = Program::new("python3")
         .args([context.root.join("bench/sharded-side-by-side.py")])
-        .args(["--rounds", context.amount("3", "1"), "--seconds", context.amount("3", "0.5")])
+        .args(["--rounds", context.scaled("3", "1"), "--seconds", context.scaled("3", "0.5")])
         .args(["--kontiki".as_ref(), context.binary.as_os_str()])
         .args(["--dir".as_ref(), context.scratch.join("servers").as_os_str()])
         .args(["--out".as_ref(), out.as_os_str()])
-        .output_within(LIMIT)?;
-    println!("{}", said.trim_end());
+        .output_with_timeout(TIMEOUT)?;
+    println!("{}", output.trim_end());
     let results = std::fs::read_to_string(&out).with_context(|| out.display().to_string())?;
     let results: Value = serde_json::from_str(&results)?;
-    for (cell, figures) in results["results"]["kontiki"].as_object().into_iter().flatten() {
-        ensure!(figures["errors"] == 0, "{cell}: errors, the first: {}", figures["first_error"]);
+    for (cell, measurements) in results["results"]["kontiki"].as_object().into_iter().flatten() {
+        ensure!(
+            measurements["errors"] == 0,
+            "{cell}: errors, the first: {}",
+            measurements["first_error"]
+        );
     }
     let comparisons = results["comparisons"].as_object().cloned().unwrap_or_default();
     if !context.small {
         let ratio = comparisons.get(COMPARED).and_then(Value::as_f64);
         let ratio = ratio.with_context(|| format!("the results do not compare {COMPARED}"))?;
-        ensure!(ratio >= AT_LEAST, "{COMPARED} is {ratio}, less than {AT_LEAST}");
+        ensure!(ratio >= RATIO_MIN, "{COMPARED} is {ratio}, less than {RATIO_MIN}");
     }
     Ok(comparisons)
 }

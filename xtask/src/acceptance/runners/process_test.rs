@@ -6,16 +6,16 @@ use anyhow::{Result, ensure};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::cargo_test::passed;
+use super::cargo_test::count_passed;
 use super::discovery;
-use crate::acceptance::{Context, Figures};
+use crate::acceptance::{Context, Measurements};
 use crate::program::Program;
 
 /// Test timeout, meant to expire before the item's own so that the tests can stop their processes.
-const LIMIT: Duration = Duration::from_secs(50 * 60);
+const TIMEOUT: Duration = Duration::from_secs(50 * 60);
 
 /// Runs the tests that match `names`, and returns their measurements.
-pub fn run(context: &Context, names: &[&str]) -> Result<Figures> {
+pub fn run(context: &Context, names: &[&str]) -> Result<Measurements> {
     if context.small {
         return discovery::run(context, "kontiki", names);
     }
@@ -23,14 +23,14 @@ pub fn run(context: &Context, names: &[&str]) -> Result<Figures> {
         .args(["test", "--locked", "-p", "kontiki", "--test", "it", "--"])
         .args(names)
         .args(["--nocapture", "--test-threads", "1"])
-        .in_directory(&context.root)
+        .current_dir(&context.root)
         .env("KONTIKI_ACCEPTANCE", "full")
         .env("KONTIKI_BINARY", &context.binary)
         .env("TMPDIR", &context.scratch);
-    let said = tests.output_within(LIMIT)?;
-    let found = passed(&said);
-    ensure!(found >= names.len(), "there are no tests {names:?}:\n{said}");
-    let mut all = figures(&said);
+    let output = tests.output_with_timeout(TIMEOUT)?;
+    let found = count_passed(&output);
+    ensure!(found >= names.len(), "there are no tests {names:?}:\n{output}");
+    let mut all = measurements(&output);
     all.insert("tests".to_string(), found.into());
     Ok(all)
 }
@@ -42,9 +42,9 @@ pub fn books() -> Option<PathBuf> {
 
 /// Parses `figure NAME VALUE` lines. A test's first such line follows the test's name. Repeated
 /// names become arrays.
-fn figures(said: &str) -> Figures {
-    let mut all = Figures::new();
-    for line in said.lines() {
+fn measurements(output: &str) -> Measurements {
+    let mut all = Measurements::new();
+    for line in output.lines() {
         let Some((name, value)) = figure(line) else {
             continue;
         };
@@ -61,8 +61,8 @@ fn figures(said: &str) -> Figures {
 }
 
 fn figure(line: &str) -> Option<(&str, &str)> {
-    let said = line.rsplit_once(" ... ").map_or(line, |(_, said)| said);
-    said.strip_prefix("figure ")?.split_once(' ')
+    let rest = line.rsplit_once(" ... ").map_or(line, |(_, rest)| rest);
+    rest.strip_prefix("figure ")?.split_once(' ')
 }
 
 #[cfg(test)]
@@ -70,9 +70,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_read_from_what_tests_say() {
-        let said = "running 1 test\ntest x::y ... figure a 0.5\nfigure b 2 of 3\nfigure b 4 of 5\nfigures\n";
-        let found = figures(said);
+    fn parses_figure_lines() {
+        let output = "running 1 test\ntest x::y ... figure a 0.5\nfigure b 2 of 3\nfigure b 4 of 5\nfigures\n";
+        let found = measurements(output);
         assert_eq!(found["a"], 0.5);
         assert_eq!(found["b"], serde_json::json!(["2 of 3", "4 of 5"]));
         assert_eq!(found.len(), 2);

@@ -3,30 +3,30 @@
 use anyhow::{Result, ensure};
 use std::time::Duration;
 
-use crate::acceptance::{Context, Figures};
+use crate::acceptance::{Context, Measurements};
 use crate::program::Program;
 
 /// Time allowance for startup, final reads and the linearizability check.
-const AROUND: Duration = Duration::from_secs(180);
+const OVERHEAD: Duration = Duration::from_secs(180);
 
-pub(super) fn run(context: &Context) -> Result<Figures> {
-    let seconds = context.amount(600, 25);
+pub(super) fn run(context: &Context) -> Result<Measurements> {
+    let seconds = context.scaled(600, 25);
     // Keep the history outside the scratch directory, which is deleted on success.
     let history = context.scratch.with_file_name("chaos-history.jsonl");
     let dir = context.scratch.join("nodes");
-    let said = Program::new(&context.binary)
+    let output = Program::new(&context.binary)
         .args(["chaos", "--seconds", &seconds.to_string()])
         .args([std::ffi::OsStr::new("--history"), history.as_os_str()])
         .args([std::ffi::OsStr::new("--dir"), dir.as_os_str()])
-        .in_directory(&context.scratch)
-        .output_within(Duration::from_secs(seconds) + AROUND)?;
-    ensure!(said.contains("\nlinearizable: "), "no verdict:\n{said}");
+        .current_dir(&context.scratch)
+        .output_with_timeout(Duration::from_secs(seconds) + OVERHEAD)?;
+    ensure!(output.contains("\nlinearizable: "), "no verdict:\n{output}");
     let operations = std::fs::read_to_string(&history)?.lines().count();
-    let line = |begins: &str| {
-        let found = said.lines().find_map(|line| line.strip_prefix(begins));
+    let line = |prefix: &str| {
+        let found = output.lines().find_map(|line| line.strip_prefix(prefix));
         found.unwrap_or_default().to_owned()
     };
-    Ok(Figures::from_iter([
+    Ok(Measurements::from_iter([
         ("seconds".to_owned(), seconds.into()),
         ("operations_in_history".to_owned(), operations.into()),
         ("faults".to_owned(), line("faults: ").into()),

@@ -24,34 +24,39 @@ pub(super) struct Role {
     /// Its ACL rules; `None` for `default`.
     pub(super) rules: Option<&'static str>,
     /// Whether its requests target the protected keys, which its rules must then deny.
-    pub(super) names_secrets: bool,
+    pub(super) targets_protected_keys: bool,
     pub(super) may_select: bool,
     /// The strings that it must never receive.
     pub(super) canaries: &'static [&'static str],
 }
 
-pub(super) const DEFAULT: Role =
-    Role { name: "default", rules: None, names_secrets: false, may_select: true, canaries: &[] };
+pub(super) const DEFAULT: Role = Role {
+    name: "default",
+    rules: None,
+    targets_protected_keys: false,
+    may_select: true,
+    canaries: &[],
+};
 
 pub(super) const RESTRICTED: [Role; 3] = [
     Role {
         name: "tenant",
         rules: Some("~own:* &own:* +@all -@admin -flushall -flushdb -swapdb -function"),
-        names_secrets: true,
+        targets_protected_keys: true,
         may_select: true,
         canaries: &[CANARY_0, CANARY_1],
     },
     Role {
         name: "reader",
         rules: Some("%R~* +@all -@admin -flushall -flushdb -swapdb -function -select -xreadgroup"),
-        names_secrets: true,
+        targets_protected_keys: true,
         may_select: false,
         canaries: &[CANARY_1],
     },
     Role {
         name: "confined",
         rules: Some("~* &* +@all -@admin -flushall -flushdb -swapdb -function -select -move -copy"),
-        names_secrets: false,
+        targets_protected_keys: false,
         may_select: false,
         canaries: &[CANARY_1],
     },
@@ -64,26 +69,31 @@ pub(super) const RUN: &str = "local reply for _ = 1, tonumber(ARGV[1]) do reply 
 const LARGE_ELEMENTS: usize = 3000;
 
 fn all(address: &str, requests: &[Request]) -> Vec<Reply> {
-    until("an answer to the fuzzer's own requests", || try_all(address, requests))
+    until("replies to the fixture's requests", || try_all(address, requests))
 }
 
 /// Returns requests that replace `key` by a value of the given kind.
 fn fill(key: &str, kind: &str, members: &[String]) -> Vec<Request> {
     let each = |element: &dyn Fn(usize, &String) -> String| {
-        members.iter().enumerate().map(|(at, one)| element(at, one)).collect::<Vec<_>>().join(" ")
+        members
+            .iter()
+            .enumerate()
+            .map(|(at, member)| element(at, member))
+            .collect::<Vec<_>>()
+            .join(" ")
     };
     let last = &members[members.len() - 1];
     let lines = match kind {
         "string" if members.len() == LARGE_ELEMENTS => vec![format!("SETRANGE {key} 1048575 x")],
         "string" => vec![format!("SET {key} {last}")],
-        "hash" => vec![format!("HSET {key} {}", each(&|at, one| format!("{at} {one}")))],
+        "hash" => vec![format!("HSET {key} {}", each(&|at, member| format!("{at} {member}")))],
         "list" => vec![format!("RPUSH {key} {}", members.join(" "))],
         "set" => vec![format!("SADD {key} {}", members.join(" "))],
         "hll" => vec![format!("PFADD {key} {}", members.join(" "))],
-        "zset" => vec![format!("ZADD {key} {}", each(&|at, one| format!("{at} {one}")))],
-        "geo" => vec![format!("GEOADD {key} {}", each(&|at, one| format!("1.{at} 1 {one}")))],
+        "zset" => vec![format!("ZADD {key} {}", each(&|at, member| format!("{at} {member}")))],
+        "geo" => vec![format!("GEOADD {key} {}", each(&|at, member| format!("1.{at} 1 {member}")))],
         _ => vec![
-            format!("XADD {key} 1-1 {}", each(&|at, one| format!("{at} {one}"))),
+            format!("XADD {key} 1-1 {}", each(&|at, member| format!("{at} {member}"))),
             format!("XADD {key} 2-1 field {last}"),
             format!("XGROUP CREATE {key} group 0"),
             format!("XREADGROUP GROUP group 1 COUNT 1 STREAMS {key} >"),

@@ -13,11 +13,15 @@ pub(super) type Request = Vec<Bytes>;
 const REQUEST_BYTES_MAX: usize = 2 << 20;
 
 /// Returns a request for a command. With `names_secrets`, some of its keys are the protected ones.
-pub(super) fn request(grammar: &Grammar, names_secrets: bool, random: &mut Random) -> Request {
+pub(super) fn request(
+    grammar: &Grammar,
+    targets_protected_keys: bool,
+    random: &mut Random,
+) -> Request {
     loop {
         // Requests without any extreme argument keep the data interesting for those with some.
         let extreme_permille = *pick(random, &[0, 0, 100, 400]);
-        let context = Context { entry: grammar.entry, names_secrets, extreme_permille };
+        let context = Context { entry: grammar.entry, targets_protected_keys, extreme_permille };
         let args = grammar.entry.name.split('|').map(Bytes::from).collect();
         let mut builder = Builder { context, random, args, bytes: 0, count: None, numkeys: None };
         builder.sequence(&grammar.arguments);
@@ -77,8 +81,8 @@ impl Builder<'_> {
         let wanted = self.count.filter(|_| !self.is_extreme()).unwrap_or_else(|| self.times());
         let times = self.repeat(wanted, |builder| builder.value(argument));
         self.count = Some(times);
-        if let Some(place) = self.numkeys.take().filter(|_| !self.is_extreme()) {
-            self.args[place] = times.to_string().into();
+        if let Some(index) = self.numkeys.take().filter(|_| !self.is_extreme()) {
+            self.args[index] = times.to_string().into();
         }
     }
 
@@ -100,7 +104,7 @@ impl Builder<'_> {
             } else if times <= 3 {
                 once(self);
             } else {
-                first.clone().for_each(|place| self.push(self.args[place].clone()));
+                first.clone().for_each(|index| self.push(self.args[index].clone()));
             }
         }
         times
@@ -130,14 +134,14 @@ impl Builder<'_> {
         if self.args.len() == names {
             return self.push(Bytes::from_static(b"surplus"));
         }
-        let place = self.random.between(names as u64, self.args.len() as u64 - 1) as usize;
+        let index = self.random.between(names as u64, self.args.len() as u64 - 1) as usize;
         let token = self.random.pick(&grammar.tokens).cloned().unwrap_or_default();
         match self.random.below(5) {
-            0 => drop(self.args.remove(place)),
-            1 => self.args.truncate(place),
-            2 => self.args.insert(place, token),
+            0 => drop(self.args.remove(index)),
+            1 => self.args.truncate(index),
+            2 => self.args.insert(index, token),
             // A key or an operand that is spelled like an option.
-            _ => self.args[place] = token,
+            _ => self.args[index] = token,
         }
     }
 }

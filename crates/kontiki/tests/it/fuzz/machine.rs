@@ -11,10 +11,10 @@ use kontiki_sim::random::Random;
 use kontiki_types::{ClientId, ClusterVersion, Index, LogId, LogTime, Seq, Term};
 
 use super::generator::{Request, request};
-use super::session::{abbreviated, words};
+use super::session::{abbreviate, words};
 use super::values::pick;
 use super::{fixture, grammar};
-use crate::support::amount;
+use crate::support::scaled;
 
 /// Requests after which the data is checked, and replaced by the fixture.
 const ROUND_REQUESTS: u64 = 1000;
@@ -45,7 +45,7 @@ impl Replica {
     fn execute(&mut self, request: &Request, choice: u64) -> Reply {
         let now = self.0.log_time();
         match parse_in(0, request, choice) {
-            Err(refusal) => refusal,
+            Err(error) => error,
             Ok(Parsed::Read(read)) => match self.0.ask(&read, now).expect("no damage") {
                 Asked::Answer(QueryAnswer::Reply(reply)) => reply,
                 Asked::Answer(other) => panic!("{other:?}"),
@@ -86,7 +86,7 @@ impl Replica {
             let Reply::Bulk(payload) = self.execute(&dump(key.clone()), 0) else { continue };
             let restore =
                 [words("RESTORE copy 0"), vec![payload.clone()], words("REPLACE")].concat();
-            let name = abbreviated(&[vec![key]]);
+            let name = abbreviate(&[vec![key]]);
             assert_eq!(self.execute(&restore, 0), Reply::Ok, "{name}");
             let Reply::Bulk(copy) = self.execute(&dump("copy".into()), 0) else { panic!("{name}") };
             assert!(comparable(&copy) == comparable(&payload), "{name}");
@@ -106,14 +106,14 @@ fn comparable(payload: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn no_command_panics_and_every_value_round_trips() {
+fn commands_never_panic_and_values_round_trip() {
     let mut grammars = grammar::all();
     // Scripts need a leader, and flushes would leave the other commands nothing to work on.
     grammars.retain(|grammar| {
         let entry = grammar.entry;
         !entry.is_local() && ![Group::Scripting, Group::Server].contains(&entry.group)
     });
-    let count = super::setting("KONTIKI_FUZZ_REQUESTS").unwrap_or(amount(500_000, 5000));
+    let count = super::setting("KONTIKI_FUZZ_REQUESTS").unwrap_or(scaled(500_000, 5000));
     let mut failures = Vec::new();
     for seed in (super::seed()..).take(count.div_ceil(ROUND_REQUESTS) as usize) {
         let (mut random, mut replica, mut last) =
@@ -121,13 +121,13 @@ fn no_command_panics_and_every_value_round_trips() {
         let round = panic::catch_unwind(AssertUnwindSafe(|| {
             for _ in 0..ROUND_REQUESTS {
                 last = request(pick(&mut random, &grammars), false, &mut random);
-                let began = Instant::now();
+                let start = Instant::now();
                 replica.execute(&last, random.number());
-                if began.elapsed() > SLOW {
+                if start.elapsed() > SLOW {
                     println!(
                         "took {:?}: {}",
-                        began.elapsed(),
-                        abbreviated(std::slice::from_ref(&last))
+                        start.elapsed(),
+                        abbreviate(std::slice::from_ref(&last))
                     );
                 }
             }
@@ -135,7 +135,7 @@ fn no_command_panics_and_every_value_round_trips() {
             replica.check_round_trips();
         }));
         if round.is_err() {
-            failures.push(format!("KONTIKI_FUZZ_SEED={seed}: {}", abbreviated(&[last])));
+            failures.push(format!("KONTIKI_FUZZ_SEED={seed}: {}", abbreviate(&[last])));
         }
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));

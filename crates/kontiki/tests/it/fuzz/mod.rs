@@ -31,11 +31,11 @@ use kontiki_kv::table::{Entry, Flag};
 use kontiki_resp::Reply;
 use kontiki_sim::random::Random;
 
-use crate::support::{Cluster, LIMIT, amount, figure, folder, is_full, kontiki, until};
+use crate::support::{Cluster, TIMEOUT, figure, is_full, kontiki, scaled, temp_dir, until};
 use fixture::{DEFAULT, RESTRICTED, Role};
 use generator::Request;
 use grammar::Grammar;
-use session::{abbreviated, contains, exchange, words};
+use session::{abbreviate, contains, exchange, words};
 use values::pick;
 use watchdog::{MEMORY_MIB, Watchdog};
 
@@ -64,20 +64,20 @@ struct Case {
 }
 
 /// The source of cases. It deals commands from a shuffled deck, so that even a short run has every command.
-struct Dealer {
+struct CaseGenerator {
     random: Random,
     grammars: Vec<Grammar>,
     deck: Vec<usize>,
 }
 
-impl Dealer {
-    fn deal(&mut self, role: &Role) -> (&'static Entry, Request) {
+impl CaseGenerator {
+    fn next_request(&mut self, role: &Role) -> (&'static Entry, Request) {
         if self.deck.is_empty() {
             self.deck.extend(0..self.grammars.len());
         }
-        let card = self.deck.swap_remove(self.random.below(self.deck.len() as u64) as usize);
-        let grammar = &self.grammars[card];
-        (grammar.entry, generator::request(grammar, role.names_secrets, &mut self.random))
+        let index = self.deck.swap_remove(self.random.below(self.deck.len() as u64) as usize);
+        let grammar = &self.grammars[index];
+        (grammar.entry, generator::request(grammar, role.targets_protected_keys, &mut self.random))
     }
 
     fn case(&mut self) -> Case {
@@ -93,7 +93,7 @@ impl Dealer {
         if role.may_select && self.random.chance(200) {
             pipeline.push(words("SELECT 1"));
         }
-        let (entry, request) = self.deal(role);
+        let (entry, request) = self.next_request(role);
         if entry.name == "publish" && self.random.chance(500) {
             // Publishing costs little unless there is a pattern to match. RESP3 allows both on one connection.
             let subscribe = vec!["PSUBSCRIBE".into(), values::pattern(&mut self.random)];
@@ -120,7 +120,7 @@ impl Dealer {
                     entry.is(Flag::NoAuth) || ["exec", "discard"].contains(&entry.name)
                 };
                 while !entries.iter().any(|entry| ends(entry)) && self.random.chance(600) {
-                    let (entry, request) = self.deal(role);
+                    let (entry, request) = self.next_request(role);
                     entries.push(entry);
                     pipeline.push(if self.random.chance(200) {
                         self.scripted(request, 1)
@@ -156,8 +156,8 @@ impl Dealer {
 
 /// Sends `count` requests, and returns how many cases were answered without an error.
 fn fuzz(cluster: &Cluster, watchdog: &Watchdog, seed: u64, count: u64) -> u64 {
-    let mut dealer =
-        Dealer { random: Random::new(seed), grammars: grammar::all(), deck: Vec::new() };
+    let mut cases =
+        CaseGenerator { random: Random::new(seed), grammars: grammar::all(), deck: Vec::new() };
     let admin = &cluster.nodes[0].resp;
     let (mut sent, mut succeeded, mut protected) = (0, 0, None);
     while sent < count && !watchdog.is_stopped() {
@@ -165,15 +165,15 @@ fn fuzz(cluster: &Cluster, watchdog: &Watchdog, seed: u64, count: u64) -> u64 {
             fixture::install(admin);
             fixture::protected(admin)
         });
-        let Case { role, pipeline, entries, may_block } = dealer.case();
-        let node = pick(&mut dealer.random, &cluster.nodes);
+        let Case { role, pipeline, entries, may_block } = cases.case();
+        let node = pick(&mut cases.random, &cluster.nodes);
         sent += entries.len() as u64;
-        watchdog.begin(format!("request {sent} of seed {seed}: {}", abbreviated(&pipeline)));
-        let began = Instant::now();
+        watchdog.begin(format!("request {sent} of seed {seed}: {}", abbreviate(&pipeline)));
+        let start = Instant::now();
         let replies = match exchange(
             &node.resp,
             &pipeline,
-            if may_block { BLOCKED_TIMEOUT } else { LIMIT },
+            if may_block { BLOCKED_TIMEOUT } else { TIMEOUT },
         ) {
             Ok(replies) => replies,
             Err(error) if may_block && error.kind() == ErrorKind::WouldBlock => Vec::new(),
@@ -182,8 +182,8 @@ fn fuzz(cluster: &Cluster, watchdog: &Watchdog, seed: u64, count: u64) -> u64 {
                 Vec::new()
             }
         };
-        if began.elapsed() > Duration::from_secs(2) {
-            println!("request {sent} took {:?}: {}", began.elapsed(), abbreviated(&pipeline));
+        if start.elapsed() > Duration::from_secs(2) {
+            println!("request {sent} took {:?}: {}", start.elapsed(), abbreviate(&pipeline));
         }
         // The cluster is healthy, so a request that times out has either stalled it or can never
         // finish.
@@ -220,11 +220,12 @@ fn fuzz(cluster: &Cluster, watchdog: &Watchdog, seed: u64, count: u64) -> u64 {
 fn start(data: &Path, dir: &Path) -> Cluster {
     let mut program = Command::new("bash");
     program.args(["-c", &format!("exec \"$0\" \"$@\" --memory {MEMORY_MIB}MiB")]).arg(kontiki());
-    Cluster::by(program, 3, data, dir, 3)
+    Cluster::with_program(program, 3, data, dir, 3)
 }
 
 fn run(arguments: &[&str], paths: &[&Path]) {
-    let output = Command::new(kontiki()).args(arguments).args(paths).output().expect("it runs");
+    let output =
+        Command::new(kontiki()).args(arguments).args(paths).output().expect("run the command");
     assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -238,25 +239,25 @@ fn round(watchdog: &Watchdog, seed: u64, count: u64) {
     println!(
         "replay: KONTIKI_FUZZ_SEED={seed} KONTIKI_FUZZ_REQUESTS={count} cargo test -p kontiki fuzz::"
     );
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let (data, backup, restored) = (dir.join("data"), dir.join("backup"), dir.join("restored"));
     // Only the acceptance run has an optimised build and the machine to itself.
-    let wait_max = if is_full() { Duration::from_secs(1) } else { LIMIT / 2 };
-    let began = SystemTime::now();
+    let wait_max = if is_full() { Duration::from_secs(1) } else { TIMEOUT / 2 };
+    let started_at = SystemTime::now();
 
     let cluster = start(&data, &dir);
     let before = watchdog.guard(&cluster, || {
         let succeeded = thread::scope(|scope| {
             let fuzzer = scope.spawn(|| fuzz(&cluster, watchdog, seed, count));
-            watchdog.stand_by(&cluster, wait_max, || fuzzer.is_finished());
+            watchdog.run_bystander(&cluster, wait_max, || fuzzer.is_finished());
             fuzzer.join().expect("the fuzzer ends")
         });
         assert!(!watchdog.is_stopped(), "{}", watchdog.findings().join("\n"));
-        figure("fuzzing_seconds", began.elapsed().unwrap_or_default().as_secs());
+        figure("fuzzing_seconds", started_at.elapsed().unwrap_or_default().as_secs());
         figure("cases_without_error", succeeded);
         assert!(succeeded >= count / 5, "only {succeeded} cases got past the parser and the ACL");
         // A write whose connection was dropped may still be in flight.
-        let snapshot = || fixture::snapshot(&cluster.nodes[0].resp, began);
+        let snapshot = || fixture::snapshot(&cluster.nodes[0].resp, started_at);
         until("a quiet store", || Some(snapshot()).filter(|first| *first == snapshot()))
     });
     cluster.kill_all();
@@ -264,7 +265,7 @@ fn round(watchdog: &Watchdog, seed: u64, count: u64) {
     watchdog.begin("the restart and the backup".to_owned());
     let cluster = start(&data, &dir);
     watchdog.guard(&cluster, || {
-        assert_same(&before, &fixture::snapshot(&cluster.nodes[1].resp, began), "restart");
+        assert_same(&before, &fixture::snapshot(&cluster.nodes[1].resp, started_at), "restart");
         run(&["backup", "--addr", &cluster.nodes[2].grpc], &[&backup]);
     });
     drop(cluster);
@@ -273,13 +274,13 @@ fn round(watchdog: &Watchdog, seed: u64, count: u64) {
     let cluster = start(&restored, &dir);
     watchdog.guard(&cluster, || {
         run(&["restore", "--addr", &cluster.nodes[0].grpc], &[&backup]);
-        assert_same(&before, &fixture::snapshot(&cluster.nodes[2].resp, began), "restore");
+        assert_same(&before, &fixture::snapshot(&cluster.nodes[2].resp, started_at), "restore");
     });
 }
 
 #[test]
-fn no_request_harms_a_node_other_clients_or_the_data() {
-    let count = setting("KONTIKI_FUZZ_REQUESTS").unwrap_or(amount(200_000, 2000));
+fn requests_harm_neither_nodes_clients_nor_data() {
+    let count = setting("KONTIKI_FUZZ_REQUESTS").unwrap_or(scaled(200_000, 2000));
     let watchdog = Watchdog::default();
     for (seed, sent) in (seed()..).zip((0..count).step_by(ROUND_REQUESTS as usize)) {
         round(&watchdog, seed, ROUND_REQUESTS.min(count - sent));

@@ -8,14 +8,14 @@ use kontiki_types::{SYSTEM_DATABASE, split_key};
 
 use super::generator::{Request, request};
 use super::grammar;
-use super::session::abbreviated;
-use crate::support::amount;
+use super::session::abbreviate;
+use crate::support::scaled;
 
 /// Calls `check` with each generated request that parses in `database`.
 fn each_parsed(database: u8, check: impl Fn(&Request, Parsed)) {
     let mut random = Random::new(super::seed());
     for grammar in grammar::all().iter().filter(|grammar| !grammar.entry.is_local()) {
-        for _ in 0..amount(5000, 100) {
+        for _ in 0..scaled(5000, 100) {
             let request = request(grammar, true, &mut random);
             if let Ok(command) = parse_in(database, &request, random.number()) {
                 check(&request, command);
@@ -26,7 +26,7 @@ fn each_parsed(database: u8, check: impl Fn(&Request, Parsed)) {
 
 /// ACL rules and SELECT act on the keys that the command table finds, so a command must use no others.
 #[test]
-fn a_command_uses_only_the_keys_that_the_table_finds() {
+fn command_uses_only_declared_keys() {
     each_parsed(3, |request, command| {
         let entry = table::resolve(request).expect("it was parsed");
         let found = table::keys_of(request).unwrap_or_default();
@@ -41,14 +41,14 @@ fn a_command_uses_only_the_keys_that_the_table_finds() {
             assert!(
                 found.iter().any(|found| *found == name) && (database == 3 || !is_mapped),
                 "{}",
-                abbreviated(std::slice::from_ref(request))
+                abbreviate(std::slice::from_ref(request))
             );
         }
     });
 }
 
 #[test]
-fn every_command_survives_its_encoding() {
+fn command_encoding_round_trips() {
     // Encodings are compared, since NaN does not equal itself.
     let encoded = |command: &Parsed| {
         let mut bytes = Vec::new();
@@ -65,6 +65,6 @@ fn every_command_survives_its_encoding() {
             Parsed::Write(_) => Write::decode(&bytes).map(Parsed::Write),
         };
         let is_same = decoded.as_ref().is_ok_and(|decoded| encoded(decoded) == bytes);
-        assert!(is_same, "{:?}: {}", decoded.err(), abbreviated(std::slice::from_ref(request)));
+        assert!(is_same, "{:?}: {}", decoded.err(), abbreviate(std::slice::from_ref(request)));
     });
 }

@@ -9,7 +9,7 @@ use kontiki_resp::{Reply, ReplyLimits, ReplyParse, ReplyParser};
 use kontiki_testkit::resp;
 
 use super::generator::Request;
-use crate::support::LIMIT;
+use crate::support::TIMEOUT;
 
 /// Splits a line into a request.
 pub(super) fn words(line: &str) -> Request {
@@ -30,7 +30,7 @@ pub(super) fn exchange(
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(timeout))?;
-    stream.set_write_timeout(Some(LIMIT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     // The pipeline itself may close the connection, as with QUIT or CLIENT KILL.
     let is_closed = |error: &io::Error| {
         matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
@@ -57,7 +57,7 @@ pub(super) fn exchange(
 
 /// Returns one reply for each request; `None` if one is missing, or is an error that a retry can clear.
 pub(super) fn try_all(address: &str, requests: &[Request]) -> Option<Vec<Reply>> {
-    let mut replies = exchange(address, requests, LIMIT).ok()?;
+    let mut replies = exchange(address, requests, TIMEOUT).ok()?;
     replies.pop();
     (replies.len() == requests.len() && !replies.iter().any(is_unavailable)).then_some(replies)
 }
@@ -76,7 +76,7 @@ pub(super) fn contains(reply: &Reply, text: &str) -> bool {
         | Reply::Bulk(bytes)
         | Reply::Verbatim { text: bytes, .. } => String::from_utf8_lossy(bytes).contains(text),
         Reply::Array(all) | Reply::Set(all) | Reply::Push(all) => {
-            all.iter().any(|one| contains(one, text))
+            all.iter().any(|element| contains(element, text))
         }
         Reply::Map(pairs) => {
             pairs.iter().any(|(key, value)| contains(key, text) || contains(value, text))
@@ -86,7 +86,7 @@ pub(super) fn contains(reply: &Reply, text: &str) -> bool {
 }
 
 /// Formats a pipeline for a report, with long arguments and repetitions abbreviated.
-pub(super) fn abbreviated(requests: &[Request]) -> String {
+pub(super) fn abbreviate(requests: &[Request]) -> String {
     let arg = |arg: &Bytes| match arg.len() {
         0..=100 => format!("\"{}\"", arg.escape_ascii()),
         length => format!("\"{}\"({length} bytes)", arg[..16].escape_ascii()),

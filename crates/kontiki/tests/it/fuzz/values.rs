@@ -16,7 +16,7 @@ pub(super) const KINDS: [&str; 8] =
 #[derive(Clone, Copy)]
 pub(super) struct Context {
     pub(super) entry: &'static Entry,
-    pub(super) names_secrets: bool,
+    pub(super) targets_protected_keys: bool,
     /// The probability that a value is extreme.
     pub(super) extreme_permille: u64,
 }
@@ -188,7 +188,9 @@ fn ordinary(name: &str, kind: &str, is_id: bool, context: Context, random: &mut 
             &["0", "1", "2", "10", "-1", "-2"]
         }
         // As a SORT pattern, each of these leads from the member `0` to an existing key.
-        (_, "pattern") if context.names_secrets => &["*", "#", "secret:string*", "secret:hash*->0"],
+        (_, "pattern") if context.targets_protected_keys => {
+            &["*", "#", "secret:string*", "secret:hash*->0"]
+        }
         (_, "pattern") => &["?*", "#", "own:string*", "own:hash*->0", "[0-9]"],
         (_, "double") => &["0", "1", "1.5", "13.4", "50"],
         _ => &["0", "1", "2", "3", "10"],
@@ -210,7 +212,7 @@ fn key(context: Context, is_extreme: bool, random: &mut Random) -> Bytes {
         _ if context.entry.name.starts_with("sort") => pick(random, &["list", "set", "zset"]),
         _ => pick(random, &KINDS),
     };
-    if context.names_secrets && random.chance(250) {
+    if context.targets_protected_keys && random.chance(250) {
         return format!("secret:{kind}{}", random.below(2)).into();
     }
     if !is_extreme {
@@ -280,12 +282,12 @@ fn payload(is_damaged: bool, random: &mut Random) -> Bytes {
     )
     .to_vec();
     if is_damaged {
-        let place = random.below(body.len() as u64) as usize;
+        let index = random.below(body.len() as u64) as usize;
         match random.below(3) {
             0 => body[0] = random.below(26) as u8,
-            1 => body[place] = random.number() as u8,
+            1 => body[index] = random.number() as u8,
             // The largest 64-bit length.
-            _ => drop(body.splice(place..=place, [0x81, 0x7f, 255, 255, 255, 255, 255, 255, 255])),
+            _ => drop(body.splice(index..=index, [0x81, 0x7f, 255, 255, 255, 255, 255, 255, 255])),
         }
     }
     body.extend(10_u16.to_le_bytes());

@@ -9,7 +9,7 @@ use kontiki_resp::Reply;
 use kontiki_testkit::procfs;
 
 use super::session::{exchange, words};
-use crate::support::{Cluster, LIMIT};
+use crate::support::{Cluster, TIMEOUT};
 
 /// The `memory` setting of each node.
 pub(super) const MEMORY_MIB: u64 = 512;
@@ -41,8 +41,8 @@ impl Watchdog {
     }
 
     /// Records a finding together with the latest cases.
-    pub(super) fn report(&self, what: &str) {
-        self.record(format!("{what}{}", self.cases()));
+    pub(super) fn report(&self, problem: &str) {
+        self.record(format!("{problem}{}", self.cases()));
     }
 
     fn record(&self, finding: String) {
@@ -72,7 +72,7 @@ impl Watchdog {
             let _stop = Stop(&self.is_stopped);
             scope.spawn(|| {
                 // Check once more after the work has finished.
-                while !self.is_stopped() & self.nodes_are_well(cluster) {
+                while !self.is_stopped() & self.check_nodes(cluster) {
                     thread::sleep(INTERVAL);
                 }
                 self.is_stopped.store(true, Ordering::Relaxed);
@@ -82,16 +82,16 @@ impl Watchdog {
     }
 
     /// Reports a node that has exited. Kills and reports one above 1.5 times its `memory`, as a container would.
-    fn nodes_are_well(&self, cluster: &Cluster) -> bool {
-        for (place, node) in cluster.nodes.iter().enumerate() {
+    fn check_nodes(&self, cluster: &Cluster) -> bool {
+        for (index, node) in cluster.nodes.iter().enumerate() {
             let Some(mib) = procfs::peak_rss_bytes(node.pid).map(|bytes| bytes >> 20) else {
-                self.report(&format!("node {} has exited", place + 1));
+                self.report(&format!("node {} has exited", index + 1));
                 return false;
             };
             self.peak_mib.fetch_max(mib, Ordering::Relaxed);
             if mib > MEMORY_MIB * 3 / 2 {
-                self.report(&format!("node {} has used {mib} MiB", place + 1));
-                cluster.kill(place);
+                self.report(&format!("node {} has used {mib} MiB", index + 1));
+                cluster.kill(index);
                 return false;
             }
         }
@@ -99,7 +99,7 @@ impl Watchdog {
     }
 
     /// Writes and reads keys of all groups through all nodes until `is_done`, and reports waits beyond `wait_max`.
-    pub(super) fn stand_by(
+    pub(super) fn run_bystander(
         &self,
         cluster: &Cluster,
         wait_max: Duration,
@@ -108,15 +108,15 @@ impl Watchdog {
         for turn in (0_usize..).take_while(|_| !is_done()) {
             let key = format!("bystander:{}", turn % 16);
             let requests = ["SELECT 15", &format!("SET {key} x"), &format!("GET {key}")].map(words);
-            let (began, at_first) = (Instant::now(), self.cases());
+            let (start, initial_cases) = (Instant::now(), self.cases());
             // A closed connection is not a finding, since the fuzzer sends CLIENT KILL.
             let replies =
-                exchange(&cluster.nodes[turn % cluster.nodes.len()].resp, &requests, LIMIT);
-            let waited = began.elapsed();
+                exchange(&cluster.nodes[turn % cluster.nodes.len()].resp, &requests, TIMEOUT);
+            let waited = start.elapsed();
             self.longest_wait_ms.fetch_max(waited.as_millis() as u64, Ordering::Relaxed);
             if waited > wait_max {
                 let error = replies.iter().flatten().find(|reply| matches!(reply, Reply::Error(_)));
-                self.record(format!("a bystander waited {waited:?} (error: {error:?}), beginning{at_first}\n  and ending{}", self.cases()));
+                self.record(format!("a bystander waited {waited:?} (error: {error:?}), beginning{initial_cases}\n  and ending{}", self.cases()));
             }
             thread::sleep(INTERVAL);
         }

@@ -4,15 +4,15 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::support::cluster::{LIMIT, MrCluster, of_maps};
-use super::{amount, figure, nothing_half_written, random, sorted, union, until};
+use super::support::cluster::{MrCluster, TIMEOUT, map_stat};
+use super::{assert_no_partial_output, figure, merged_output, random, scaled, sorted, until};
 
 const MAPS: usize = 6;
 
 /// Returns the finished shuffle files of a worker's latest job.
 fn shuffle_files(worker: &Path) -> Vec<PathBuf> {
-    let list = |folder: &Path| -> Vec<PathBuf> {
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let list = |dir: &Path| -> Vec<PathBuf> {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
         entries.map(|entry| entry.path()).collect()
     };
     let jobs = list(&worker.join("jobs"));
@@ -23,10 +23,10 @@ fn shuffle_files(worker: &Path) -> Vec<PathBuf> {
 }
 
 /// Flips a byte, zeroes a range, or truncates the file.
-fn damage(path: &Path) -> String {
+fn corrupt(path: &Path) -> String {
     let mut bytes = fs::read(path).expect("a shuffle file");
     let at = random(bytes.len() as u64) as usize;
-    let what = match random(3) {
+    let kind = match random(3) {
         0 => {
             bytes[at] ^= 1 << random(8);
             "flipped"
@@ -42,16 +42,16 @@ fn damage(path: &Path) -> String {
         }
     };
     fs::write(path, bytes).expect("a shuffle file");
-    format!("{what} at {at}")
+    format!("{kind} at {at}")
 }
 
 /// Each round holds back the last map task, corrupts the output of the others, and then lets it
 /// finish.
 #[test]
-fn damaged_map_output_is_made_again_and_never_used() {
+fn corrupt_map_output_is_regenerated() {
     let cluster = MrCluster::start(2, Duration::from_secs(10));
     let input = cluster.path("input");
-    fs::create_dir(&input).expect("a folder");
+    fs::create_dir(&input).expect("a directory");
     let mut text = String::new();
     for file in 0..MAPS {
         let lines: Vec<String> = (0..40)
@@ -61,7 +61,7 @@ fn damaged_map_output_is_made_again_and_never_used() {
         text.push_str(&lines.concat());
     }
     let expected = sorted(text.as_bytes());
-    let (mut runs_again, trials) = (0, amount(300, 8));
+    let (mut reruns, trials) = (0, scaled(300, 8));
     for trial in 0..trials {
         let go = cluster.path("go");
         let _ = fs::remove_file(&go);
@@ -85,32 +85,35 @@ fn damaged_map_output_is_made_again_and_never_used() {
                 &input.to_string_lossy(),
             ],
         );
-        let files = until("map outputs", LIMIT, || {
-            let mut files = shuffle_files(&cluster.folder(0));
-            files.extend(shuffle_files(&cluster.folder(1)));
+        let files = until("map outputs", TIMEOUT, || {
+            let mut files = shuffle_files(&cluster.worker_dir(0));
+            files.extend(shuffle_files(&cluster.worker_dir(1)));
             (files.len() == MAPS - 1).then_some(files)
         });
         // Corrupt one file, or all of them.
         let chosen = random(files.len() as u64 + 1) as usize;
-        let hurt =
+        let victims =
             files.iter().enumerate().filter(|(at, _)| chosen == files.len() || *at == chosen);
-        let done: Vec<String> = hurt.map(|(_, path)| damage(path)).collect();
-        fs::write(&go, "").expect("the last map goes on");
-        let status = run.process.wait(LIMIT);
+        let corruptions: Vec<String> = victims.map(|(_, path)| corrupt(path)).collect();
+        fs::write(&go, "").expect("release the last map task");
+        let status = run.process.wait(TIMEOUT);
         if status.success() {
-            assert!(union(&run.output) == expected, "another output after {done:?}");
-            runs_again += of_maps(&run.done(), "reruns");
+            assert!(merged_output(&run.output) == expected, "wrong output after {corruptions:?}");
+            reruns += map_stat(&run.await_report(), "reruns");
         } else {
-            assert!(union(&run.output).is_empty(), "output of a job that failed, {done:?}");
+            assert!(
+                merged_output(&run.output).is_empty(),
+                "output of a job that failed, {corruptions:?}"
+            );
         }
-        nothing_half_written(&run.output);
+        assert_no_partial_output(&run.output);
         // Workers only clean up finished jobs every five seconds.
         for worker in [0, 1] {
-            let _ = fs::remove_dir_all(cluster.folder(worker).join("jobs"));
-            fs::create_dir(cluster.folder(worker).join("jobs")).expect("a folder");
+            let _ = fs::remove_dir_all(cluster.worker_dir(worker).join("jobs"));
+            fs::create_dir(cluster.worker_dir(worker).join("jobs")).expect("a directory");
         }
     }
-    assert!(runs_again > 0, "no damage was noticed in {trials} runs");
+    assert!(reruns > 0, "no damage was noticed in {trials} runs");
     figure("runs_with_damage", trials);
-    figure("maps_run_again", runs_again);
+    figure("maps_run_again", reruns);
 }

@@ -6,20 +6,20 @@ use std::process::{Command, Output};
 use kontiki_testkit::skip::skipped;
 
 use super::{kontiki, sorted};
-use crate::support::libraries::{python, scripts};
+use crate::support::libraries::{python, scripts_dir};
 
 /// An environment with a `hadoop` symlink to Kontiki and an empty HDFS.
 struct Machine(tempfile::TempDir);
 
 impl Machine {
     fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a folder");
-        for made in ["bin", "hdfs/in"] {
-            fs::create_dir_all(folder.path().join(made)).expect("made");
+        let dir = tempfile::tempdir().expect("a directory");
+        for name in ["bin", "hdfs/in"] {
+            fs::create_dir_all(dir.path().join(name)).expect("create the directory");
         }
         let program = fs::canonicalize(kontiki()).expect("it was built");
-        std::os::unix::fs::symlink(program, folder.path().join("bin/hadoop")).expect("linked");
-        Self(folder)
+        std::os::unix::fs::symlink(program, dir.path().join("bin/hadoop")).expect("linked");
+        Self(dir)
     }
 
     fn path(&self, name: &str) -> std::path::PathBuf {
@@ -34,26 +34,26 @@ impl Machine {
     }
 
     fn hadoop(&self, words: &[&str]) -> Output {
-        self.command(self.path("bin/hadoop")).args(words).output().expect("kontiki runs")
+        self.command(self.path("bin/hadoop")).args(words).output().expect("run kontiki")
     }
 
     /// Runs `hadoop jar hadoop-streaming.jar`, and returns the contents of its output files and its
     /// log.
     fn job(&self, output: &str, options: &[&str]) -> (Vec<String>, String) {
         let line = [&["jar", "/x/hadoop-streaming-3.3.6.jar"], options, &["-output", output]];
-        let done = self.hadoop(&line.concat());
-        let log = String::from_utf8_lossy(&done.stderr).into_owned();
-        assert!(done.status.success(), "{options:?}: {log}");
-        let folder = self.path("hdfs").join(output.trim_start_matches('/'));
-        assert!(folder.join("_SUCCESS").exists());
-        let parts = fs::read_dir(&folder).expect("the output").count() - 1;
-        let read = |part| fs::read_to_string(folder.join(format!("part-{part:05}")));
+        let finished = self.hadoop(&line.concat());
+        let log = String::from_utf8_lossy(&finished.stderr).into_owned();
+        assert!(finished.status.success(), "{options:?}: {log}");
+        let dir = self.path("hdfs").join(output.trim_start_matches('/'));
+        assert!(dir.join("_SUCCESS").exists());
+        let parts = fs::read_dir(&dir).expect("the output").count() - 1;
+        let read = |part| fs::read_to_string(dir.join(format!("part-{part:05}")));
         ((0..parts).map(|part| read(part).expect("an output")).collect(), log)
     }
 }
 
 #[test]
-fn lines_for_hadoop_streaming_give_what_they_give_there() {
+fn streaming_command_lines_match_hadoop() {
     let machine = Machine::new();
     fs::write(machine.path("hdfs/in/a"), "b x 1\na\n").expect("written");
     fs::write(machine.path("hdfs/in/b"), "b y 2\n").expect("written");
@@ -66,9 +66,9 @@ fn lines_for_hadoop_streaming_give_what_they_give_there() {
     let (found, log) = machine.job("/one", &[&shipped[..], &["-reducer", "cat -A"]].concat());
     assert_eq!(found, ["a^I$\t\nb^Ix 1$\t\nb^Iy 2$\t\n"]);
     assert!(log.contains("\n\tg\n\t\ta b=2") && log.contains("Output directory: /one"), "{log}");
-    let again = machine.hadoop(&["jar", "streaming.jar", "-input", "/in", "-output", "/one"]);
-    let said = String::from_utf8_lossy(&again.stderr).into_owned();
-    assert!(!again.status.success() && said.contains("/one already exists"), "{said}");
+    let rerun = machine.hadoop(&["jar", "streaming.jar", "-input", "/in", "-output", "/one"]);
+    let output = String::from_utf8_lossy(&rerun.stderr).into_owned();
+    assert!(!rerun.status.success() && output.contains("/one already exists"), "{output}");
 
     // A reducer without input writes nothing, and `b` goes to the same partition as in Hadoop.
     let reducer = ["-numReduceTasks", "3", "-reducer", "sh -c 'cat; echo end'"];
@@ -94,7 +94,7 @@ fn lines_for_hadoop_streaming_give_what_they_give_there() {
 
 /// Lines are grouped by their first field, and in descending numeric order within a group.
 #[test]
-fn a_secondary_sort_is_that_of_hadoop() {
+fn secondary_sort_matches_hadoop() {
     let machine = Machine::new();
     let lines: Vec<(String, i64)> =
         (0..3000_i64).map(|at| (format!("w{}", at * 7 % 40), at * 7919 % 2003 - 900)).collect();
@@ -129,23 +129,23 @@ fn a_secondary_sort_is_that_of_hadoop() {
     let mut all = 0;
     for part in &parts {
         let words: Vec<&str> = part.lines().filter_map(|line| line.split('\t').next()).collect();
-        let mut own: Vec<_> =
+        let mut in_part: Vec<_> =
             lines.iter().filter(|(word, _)| words.contains(&word.as_str())).cloned().collect();
-        own.sort_by(|one, two| one.0.cmp(&two.0).then(two.1.cmp(&one.1)));
-        assert!(*part == text(&own), "a word is in two parts, or out of order");
-        all += own.len();
+        in_part.sort_by(|a, b| a.0.cmp(&b.0).then(b.1.cmp(&a.1)));
+        assert!(*part == text(&in_part), "a word is in two parts, or out of order");
+        all += in_part.len();
     }
     assert!(all == lines.len() && parts.iter().filter(|part| !part.is_empty()).count() > 1);
 }
 
 #[test]
-fn files_of_hdfs_stay_in_their_folder() {
+fn hdfs_paths_cannot_escape_root() {
     let machine = Machine::new();
     fs::write(machine.path("secret"), "secret").expect("written");
     std::os::unix::fs::symlink(machine.path("secret"), machine.path("hdfs/in/link"))
         .expect("linked");
     let local = format!("file://{}", machine.path("secret").display());
-    for (words, is_fine, expect) in [
+    for (words, should_succeed, expected) in [
         (&["fs", "-mkdir", "-p", "hdfs:///x/y"][..], true, ""),
         (&["fs", "-put", "secret", "hdfs:///x/s"], true, ""),
         (&["fs", "-put", "secret", "/x/s"], false, "put: `/x/s': File exists\n"),
@@ -163,17 +163,20 @@ fn files_of_hdfs_stay_in_their_folder() {
         (&["fs", "-rm", "-r", "/"], false, "cannot remove the root"),
         (&["fs", "-rm", "-r", "/in", "/x"], true, "Deleted /x\n"),
     ] {
-        let done = machine.hadoop(words);
-        let said = [done.stdout, done.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        assert!(done.status.success() == is_fine && said.contains(expect), "{words:?}: {said}");
+        let finished = machine.hadoop(words);
+        let output = [finished.stdout, finished.stderr].concat();
+        let output = String::from_utf8_lossy(&output);
+        assert!(
+            finished.status.success() == should_succeed && output.contains(expected),
+            "{words:?}: {output}"
+        );
     }
     assert_eq!(fs::read_to_string(machine.path("secret")).expect("still there"), "secret");
 }
 
 /// A two-step job with sorted values and counters must match the output of mrjob's own runner.
 #[test]
-fn a_job_of_mrjob_runs_unchanged() {
+fn mrjob_runs_unchanged() {
     let Some(python) = python("client-mrjob", "mrjob/requirements.txt") else {
         return skipped("mrjob cannot be installed");
     };
@@ -185,17 +188,17 @@ fn a_job_of_mrjob_runs_unchanged() {
     fs::write(machine.path("text"), text).expect("written");
     let job = |runner: &[&str]| {
         let mut command = machine.command(&python);
-        command.arg(scripts().join("mrjob/job.py")).args(["--no-conf", "text"]).args(runner);
-        let done = command.output().expect("it was installed");
-        let log = String::from_utf8_lossy(&done.stderr).into_owned();
-        assert!(done.status.success(), "{log}");
-        (sorted(&done.stdout), log)
+        command.arg(scripts_dir().join("mrjob/job.py")).args(["--no-conf", "text"]).args(runner);
+        let finished = command.output().expect("an installed program");
+        let log = String::from_utf8_lossy(&finished.stderr).into_owned();
+        assert!(finished.status.success(), "{log}");
+        (sorted(&finished.stdout), log)
     };
-    let (expect, _) = job(&["-r", "inline"]);
+    let (expected, _) = job(&["-r", "inline"]);
     let bin = machine.path("bin/hadoop");
     let jar = ["--hadoop-streaming-jar", "hadoop-streaming.jar", "-D", "mapreduce.job.reduces=3"];
     let bin = ["-r", "hadoop", "--hadoop-bin", &bin.to_string_lossy()];
     let (found, log) = job(&[&bin[..], &jar].concat());
-    assert_eq!(String::from_utf8_lossy(&found), String::from_utf8_lossy(&expect));
+    assert_eq!(String::from_utf8_lossy(&found), String::from_utf8_lossy(&expected));
     assert!(log.contains("\t\tlines; read=300\n") && log.contains("\t\twords=5\n"), "{log}");
 }

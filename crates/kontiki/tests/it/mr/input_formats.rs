@@ -5,43 +5,44 @@ use std::fs;
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-use super::{kontiki, union};
+use super::{kontiki, merged_output};
 
 const CLEAN: &str = "ann,Köln\nbob,Bergen\ncai,Köln\n";
 
 /// Counts a table's cities with a streaming job.
-fn cities(name: &str, bytes: &[u8], more: &[&str]) -> (Output, String) {
-    let folder = tempfile::tempdir().expect("a folder");
-    let input = folder.path().join(name);
+fn count_cities(name: &str, bytes: &[u8], more: &[&str]) -> (Output, String) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let input = dir.path().join(name);
     fs::write(&input, bytes).expect("written");
     let mut run = Command::new(kontiki());
     run.args(["mr", "run", "--quiet", "--mapper", "cut -d, -f2", "--reducer", "uniq -c"])
         .args(more);
-    run.arg("--input").arg(&input).arg("--output").arg(folder.path().join("out"));
-    let done = run.output().expect("kontiki runs");
-    let result = if done.status.success() { union(&folder.path().join("out")) } else { Vec::new() };
-    (done, String::from_utf8_lossy(&result).split_whitespace().collect::<Vec<_>>().join(" "))
+    run.arg("--input").arg(&input).arg("--output").arg(dir.path().join("out"));
+    let finished = run.output().expect("run kontiki");
+    let result =
+        if finished.status.success() { merged_output(&dir.path().join("out")) } else { Vec::new() };
+    (finished, String::from_utf8_lossy(&result).split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 /// Pipes the table through a local program.
-fn through(program: &str, arguments: &[&str]) -> Vec<u8> {
+fn pipe_through(program: &str, arguments: &[&str]) -> Vec<u8> {
     let mut child = Command::new(program)
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
-        .expect("a program that is everywhere");
+        .expect("a standard program");
     child.stdin.take().expect("its input").write_all(CLEAN.as_bytes()).expect("written");
-    child.wait_with_output().expect("it ends").stdout
+    child.wait_with_output().expect("wait for the process").stdout
 }
 
 #[test]
-fn a_table_gives_the_same_result_however_it_was_saved() {
+fn encodings_and_line_endings_give_same_result() {
     let windows = CLEAN.replace('\n', "\r\n");
     let utf16 = |text: &str| -> Vec<u8> {
         format!("\u{feff}{text}").encode_utf16().flat_map(u16::to_le_bytes).collect()
     };
-    let gzip = through("gzip", &["-c"]);
+    let gzip = pipe_through("gzip", &["-c"]);
     for (name, bytes) in [
         ("clean.csv", CLEAN.as_bytes().to_vec()),
         ("without-last-newline", CLEAN.trim_end().into()),
@@ -55,16 +56,16 @@ fn a_table_gives_the_same_result_however_it_was_saved() {
         ("unpacked-already.gz", CLEAN.into()),
         ("old-mac.csv", CLEAN.replace('\n', "\r").into()),
     ] {
-        let (done, result) = cities(name, &bytes, &[]);
-        let said = String::from_utf8_lossy(&done.stderr);
-        assert_eq!(result, "1 Bergen 2 Köln", "{name}: {said}");
+        let (finished, result) = count_cities(name, &bytes, &[]);
+        let output = String::from_utf8_lossy(&finished.stderr);
+        assert_eq!(result, "1 Bergen 2 Köln", "{name}: {output}");
     }
-    let (_, raw) = cities("windows.csv", windows.trim_end().as_bytes(), &["--raw-lines"]);
+    let (_, raw) = count_cities("windows.csv", windows.trim_end().as_bytes(), &["--raw-lines"]);
     assert_eq!(raw.matches("Köln").count(), 2, "with and without a carriage return: {raw}");
 }
 
 /// Returns the table as compressed by a Python program, in which `text` holds the table.
-fn packed(program: &str) -> Vec<u8> {
+fn compress(program: &str) -> Vec<u8> {
     let before = "import bz2, io, lzma, sys, tarfile, zipfile
 text = sys.stdin.buffer.read()
 out = io.BytesIO()
@@ -79,11 +80,11 @@ def zipped(names, how):
         for name in names: archive.writestr(name, text)
 ";
     let program = format!("{before}{program}\nsys.stdout.buffer.write(out.getvalue())");
-    through("python3", &["-c", &program])
+    pipe_through("python3", &["-c", &program])
 }
 
 #[test]
-fn a_packed_table_gives_the_same_result() {
+fn archives_give_same_result() {
     for (name, program, times) in [
         ("a.csv.xz", "out.write(lzma.compress(text) + lzma.compress(text))", 2),
         ("a.bz2", "out.write(bz2.compress(text) + bz2.compress(text))", 2),
@@ -92,43 +93,43 @@ fn a_packed_table_gives_the_same_result() {
         ("a.zip", "zipped(['a.csv', '__MACOSX/a.csv', 'b/', 'b/c.csv'], zipfile.ZIP_DEFLATED)", 2),
         ("a", "zipped(['a.csv'], zipfile.ZIP_STORED)", 1),
     ] {
-        let (done, result) = cities(name, &packed(program), &[]);
-        let said = String::from_utf8_lossy(&done.stderr);
-        assert_eq!(result, format!("{} Bergen {} Köln", times, 2 * times), "{name}: {said}");
+        let (finished, result) = count_cities(name, &compress(program), &[]);
+        let output = String::from_utf8_lossy(&finished.stderr);
+        assert_eq!(result, format!("{} Bergen {} Köln", times, 2 * times), "{name}: {output}");
     }
 }
 
 #[test]
-fn what_cannot_be_read_is_named() {
-    let cut = |bytes: Vec<u8>| bytes[..bytes.len() - 30].to_vec();
-    for (name, bytes, expect) in [
-        ("a.xlsx", packed("zipped(['[Content_Types].xml', 'xl/a'], 0)"), "save its sheet as CSV"),
+fn reports_unreadable_input() {
+    let truncate = |bytes: Vec<u8>| bytes[..bytes.len() - 30].to_vec();
+    for (name, bytes, expected) in [
+        ("a.xlsx", compress("zipped(['[Content_Types].xml', 'xl/a'], 0)"), "save its sheet as CSV"),
         ("a.7z", b"7z\xbc\xaf\x27\x1c\0".to_vec(), "7z x"),
-        ("a.bz2", cut(packed("out.write(bz2.compress(text))")), "cannot read"),
-        ("a.xz", cut(packed("out.write(lzma.compress(text))")), "cannot read"),
-        ("a.zip", cut(packed("zipped(['a.csv'], 8)")), "damaged or cut"),
+        ("a.bz2", truncate(compress("out.write(bz2.compress(text))")), "cannot read"),
+        ("a.xz", truncate(compress("out.write(lzma.compress(text))")), "cannot read"),
+        ("a.zip", truncate(compress("zipped(['a.csv'], 8)")), "damaged or cut"),
     ] {
-        let (done, _) = cities(name, &bytes, &[]);
-        let said = String::from_utf8_lossy(&done.stderr);
-        assert!(!done.status.success() && said.contains(expect), "{name}: {said}");
+        let (finished, _) = count_cities(name, &bytes, &[]);
+        let output = String::from_utf8_lossy(&finished.stderr);
+        assert!(!finished.status.success() && output.contains(expected), "{name}: {output}");
     }
 }
 
 #[test]
-fn latin1_is_read_when_it_is_named() {
+fn reads_latin1_on_request() {
     let latin1: Vec<u8> = CLEAN.chars().map(|character| character as u8).collect();
-    let (done, result) = cities("a.csv", &latin1, &["--encoding", "latin1"]);
-    assert_eq!(result, "1 Bergen 2 Köln", "{}", String::from_utf8_lossy(&done.stderr));
+    let (finished, result) = count_cities("a.csv", &latin1, &["--encoding", "latin1"]);
+    assert_eq!(result, "1 Bergen 2 Köln", "{}", String::from_utf8_lossy(&finished.stderr));
 }
 
 #[test]
-fn a_mapper_gets_the_columns_that_it_asks_for() {
+fn mapper_receives_selected_columns() {
     let table = "Name;City;Note\nann;Köln;\"a\tb\nc\"\nbob;\"Bergen\";\n";
-    let folder = tempfile::tempdir().expect("a folder");
-    fs::write(folder.path().join("a.csv"), table).expect("written");
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("a.csv"), table).expect("written");
     let run = |more: &[&str]| {
-        let output = tempfile::tempdir().expect("a folder");
-        let done = Command::new(kontiki())
+        let output = tempfile::tempdir().expect("a directory");
+        let finished = Command::new(kontiki())
             .args([
                 "mr",
                 "run",
@@ -142,13 +143,13 @@ fn a_mapper_gets_the_columns_that_it_asks_for() {
             ])
             .args(more)
             .arg("--input")
-            .arg(folder.path().join("a.csv"))
+            .arg(dir.path().join("a.csv"))
             .arg("--output")
             .arg(output.path())
             .output()
-            .expect("kontiki runs");
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-        String::from_utf8(union(output.path())).expect("text")
+            .expect("run kontiki");
+        assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
+        String::from_utf8(merged_output(output.path())).expect("text")
     };
     assert_eq!(run(&["--columns", "city,note"]), "Bergen\t\nKöln\ta\\tb\\nc\n");
     assert_eq!(
@@ -159,25 +160,26 @@ fn a_mapper_gets_the_columns_that_it_asks_for() {
 }
 
 #[test]
-fn a_grep_without_a_hit_is_no_failure() {
-    let (done, result) = cities("a.csv", CLEAN.as_bytes(), &["--combiner", "grep nothing"]);
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+fn grep_without_match_succeeds() {
+    let (finished, result) =
+        count_cities("a.csv", CLEAN.as_bytes(), &["--combiner", "grep nothing"]);
+    assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
     assert_eq!(result, "");
 }
 
 #[test]
-fn commands_read_whole_rows_also_of_cells_with_line_breaks() {
+fn splits_keep_multiline_rows_intact() {
     let rows: String = (0..500).map(|row| format!("{row},\"one\n{row},two\n\",7\n")).collect();
-    let folder = tempfile::tempdir().expect("a folder");
-    fs::write(folder.path().join("a.csv"), rows).expect("written");
-    let done = Command::new(kontiki())
-        .current_dir(folder.path())
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("a.csv"), rows).expect("written");
+    let finished = Command::new(kontiki())
+        .current_dir(dir.path())
         .args(["mr", "run", "--quiet", "--split-size", "1KiB", "--reduces", "0"])
         .args(["--mapper", "awk '{n += gsub(/\"/, \"\")} END {print n % 2}'"])
         .args(["--input", "a.csv", "--output", "out"])
         .output()
-        .expect("kontiki runs");
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    let odd = String::from_utf8(union(&folder.path().join("out"))).expect("text");
+        .expect("run kontiki");
+    assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
+    let odd = String::from_utf8(merged_output(&dir.path().join("out"))).expect("text");
     assert!(odd.lines().count() > 5 && odd.lines().all(|odd| odd == "0"), "{odd}");
 }

@@ -3,18 +3,18 @@
 use std::fs;
 use std::time::Duration;
 
-use super::support::cluster::{MrCluster, of_maps};
-use super::{figure, nothing_half_written, sorted, union};
+use super::support::cluster::{MrCluster, map_stat};
+use super::{assert_no_partial_output, figure, merged_output, sorted};
 
 const MAPS: u64 = 8;
 
 /// The first worker is killed and loses its disk while it has all map outputs but one. The second
 /// worker re-executes those tasks.
 #[test]
-fn maps_of_a_dead_machine_run_again_elsewhere() {
+fn maps_of_lost_worker_are_rerun() {
     let mut cluster = MrCluster::start(1, Duration::from_secs(2));
     let input = cluster.path("input");
-    fs::create_dir(&input).expect("a folder");
+    fs::create_dir(&input).expect("a directory");
     let mut text = String::new();
     for file in 0..MAPS {
         let lines: String =
@@ -29,21 +29,21 @@ fn maps_of_a_dead_machine_run_again_elsewhere() {
     );
     let mut run = cluster
         .run("out", ["--mapper", &mapper, "--reducer", "cat", "--input", &input.to_string_lossy()]);
-    cluster.maps_done(MAPS - 1);
+    cluster.await_maps_done(MAPS - 1);
     cluster.add_worker();
     cluster.workers[0].kill();
-    fs::remove_dir_all(cluster.folder(0)).expect("its disk");
-    fs::write(&go, "").expect("the last map goes on");
-    let report = run.done();
-    assert!(union(&run.output) == sorted(text.as_bytes()), "another output: {report}");
-    nothing_half_written(&run.output);
-    assert_eq!(of_maps(&report, "reruns"), MAPS - 1, "{report}");
+    fs::remove_dir_all(cluster.worker_dir(0)).expect("its disk");
+    fs::write(&go, "").expect("release the last map task");
+    let report = run.await_report();
+    assert!(merged_output(&run.output) == sorted(text.as_bytes()), "wrong output: {report}");
+    assert_no_partial_output(&run.output);
+    assert_eq!(map_stat(&report, "reruns"), MAPS - 1, "{report}");
     figure("maps_run_again", MAPS - 1);
 }
 
 /// Both workers have map output, and each reduce task fetches the other worker's over the network.
 #[test]
-fn reducers_fetch_from_another_machine() {
+fn reducers_fetch_remote_map_output() {
     let cluster = MrCluster::start(2, Duration::from_secs(10));
     let input = cluster.path("input");
     let text: String = (0..2000).map(|line| format!("{:05} line\n", line * 7919 % 9973)).collect();
@@ -52,16 +52,18 @@ fn reducers_fetch_from_another_machine() {
         ["--mapper", "sleep 0.1; cat", "--reducer", "cat", "--split-size", "1500", "--input"];
     let mut run = cluster.run("out", arguments.into_iter().chain([&*input.to_string_lossy()]));
     // Make sure that both workers have some of the map output before the reduce phase starts.
-    super::until("both to hold map outputs", super::support::cluster::LIMIT, || {
-        let holds = |worker| {
-            let jobs =
-                fs::read_dir(cluster.folder(worker).join("jobs")).into_iter().flatten().flatten();
+    super::until("both to hold map outputs", super::support::cluster::TIMEOUT, || {
+        let has_output = |worker| {
+            let jobs = fs::read_dir(cluster.worker_dir(worker).join("jobs"))
+                .into_iter()
+                .flatten()
+                .flatten();
             jobs.flat_map(|job| fs::read_dir(job.path()).into_iter().flatten()).count() > 0
         };
-        (holds(0) && holds(1)).then_some(())
+        (has_output(0) && has_output(1)).then_some(())
     });
-    let report = run.done();
-    assert!(union(&run.output) == sorted(text.as_bytes()), "another output: {report}");
+    let report = run.await_report();
+    assert!(merged_output(&run.output) == sorted(text.as_bytes()), "wrong output: {report}");
     let counters = report["counters"].as_array().expect("counters");
     let fetched = counters.iter().find(|counter| counter["name"] == "reduce_fetched_bytes");
     let stored = counters.iter().find(|counter| counter["name"] == "map_stored_bytes");

@@ -23,7 +23,7 @@ use std::path::Path;
 
 use kontiki_testkit::wait::until;
 
-use crate::support::{amount, figure, is_full, kontiki};
+use crate::support::{figure, is_full, kontiki, scaled};
 
 /// Returns an unseeded random number below `end`. These tests kill real processes, so runs are not
 /// reproducible anyway.
@@ -34,9 +34,9 @@ fn random(end: u64) -> u64 {
 }
 
 /// Returns the lines of all `mr-out-*` files in a directory, sorted in byte order.
-fn union(output: &Path) -> Vec<u8> {
+fn merged_output(output: &Path) -> Vec<u8> {
     let mut all = Vec::new();
-    for entry in std::fs::read_dir(output).expect("the output folder") {
+    for entry in std::fs::read_dir(output).expect("the output directory") {
         let path = entry.expect("an entry").path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if name.starts_with("mr-out-") {
@@ -53,9 +53,9 @@ fn sorted(text: &[u8]) -> Vec<u8> {
 }
 
 /// Asserts that the directory contains only complete output files.
-fn nothing_half_written(output: &Path) {
+fn assert_no_partial_output(output: &Path) {
     let names: BTreeSet<String> = std::fs::read_dir(output)
-        .expect("the output folder")
+        .expect("the output directory")
         .map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned())
         .collect();
     assert!(names.iter().all(|name| name.starts_with("mr-out-")), "{names:?}");

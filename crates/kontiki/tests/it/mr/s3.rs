@@ -28,51 +28,51 @@ fn run(endpoint: &str, arguments: &[&str]) -> Command {
     command
 }
 
-fn stderr(done: &Output) -> String {
-    String::from_utf8_lossy(&done.stderr).into_owned()
+fn stderr(finished: &Output) -> String {
+    String::from_utf8_lossy(&finished.stderr).into_owned()
 }
 
 fn succeed(mut command: Command) {
-    let done = command.output().expect("kontiki runs");
-    assert!(done.status.success(), "{}", stderr(&done));
+    let finished = command.output().expect("run kontiki");
+    assert!(finished.status.success(), "{}", stderr(&finished));
 }
 
 /// Uploads generated text to the bucket, and returns the expected output of `wc`.
-fn books(server: &S3Server, folder: &Path) -> Vec<u8> {
-    let files = folder.join("books");
+fn books(server: &S3Server, dir: &Path) -> Vec<u8> {
+    let files = dir.join("books");
     let mut generate = Command::new(kontiki());
     generate.args(["mr", "gen", "text", "--size", "60KiB", "--files", "8", "--output"]);
-    assert!(generate.arg(&files).status().expect("kontiki runs").success());
+    assert!(generate.arg(&files).status().expect("run kontiki").success());
     for file in fs::read_dir(&files).expect("files").flatten() {
         let name = format!("in/a b/{}", file.file_name().to_string_lossy());
         server.put(&name, fs::read(file.path()).expect("a file"));
     }
-    let output = folder.join("expected");
-    let mut alone = Command::new(kontiki());
-    alone.args(["mr", "run", "wc", "--quiet", "--sequential", "--input"]).arg(&files);
+    let output = dir.join("expected");
+    let mut sequential = Command::new(kontiki());
+    sequential.args(["mr", "run", "wc", "--quiet", "--sequential", "--input"]).arg(&files);
     succeed({
-        alone.arg("--output").arg(&output);
-        alone
+        sequential.arg("--output").arg(&output);
+        sequential
     });
-    super::union(&output)
+    super::merged_output(&output)
 }
 
-fn union(server: &S3Server, prefix: &str) -> Vec<u8> {
+fn merged_output(server: &S3Server, prefix: &str) -> Vec<u8> {
     sorted(&server.objects(prefix).into_values().flatten().collect::<Vec<u8>>())
 }
 
 /// Covers paginated listings, glob patterns, splits within objects, threads and processes.
 #[test]
-fn a_job_reads_and_writes_a_bucket() {
+fn job_reads_and_writes_bucket() {
     let server = S3Server::start();
-    let folder = tempfile::tempdir().expect("a folder");
-    let expected = books(&server, folder.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let expected = books(&server, dir.path());
     for (name, more) in [("threads", &["--reduces", "5"][..]), ("processes", &["--processes"])] {
         let input = format!("s3://{BUCKET}/in/a b/part-*");
         let output = format!("s3://{BUCKET}/out/{name}");
         let arguments = ["wc", "--split-size", "5000", "--input", &input, "--output", &output];
         succeed(run(&server.url(), &[&arguments[..], more].concat()));
-        assert!(union(&server, &format!("out/{name}/")) == expected, "{name}");
+        assert!(merged_output(&server, &format!("out/{name}/")) == expected, "{name}");
     }
     assert_eq!(server.objects("out/threads/").len(), 5);
     assert_eq!(server.uploads_open(), 0);
@@ -81,7 +81,7 @@ fn a_job_reads_and_writes_a_bucket() {
 /// Multipart uploads and ranged downloads are byte-exact, despite 503 responses and connections
 /// that drop in the middle of an object.
 #[test]
-fn failures_that_pass_are_got_over() {
+fn retries_transient_failures() {
     let server = S3Server::start();
     let lines: Vec<u8> =
         (0..900_000_u32).flat_map(|line| format!("{line:09}\n").into_bytes()).collect();
@@ -91,7 +91,7 @@ fn failures_that_pass_are_got_over() {
         ["--mapper", "cat", "--reducer", "NONE", "--input", &input, "--output", &output];
     server.fail(3, 2);
     succeed(run(&server.url(), &arguments));
-    assert_eq!(server.failures_left(), 0, "they all came up");
+    assert_eq!(server.failures_left(), 0, "all injected failures occurred");
     assert!(server.parts() >= 2, "{} parts", server.parts());
     let objects = server.objects("out/");
     assert_eq!(objects.keys().collect::<Vec<_>>(), ["out/mr-out-0"]);
@@ -100,11 +100,11 @@ fn failures_that_pass_are_got_over() {
 
 /// Takes the credentials, region and endpoint from a profile, and accepts a Hadoop-style URL.
 #[test]
-fn a_profile_has_what_a_bucket_needs() {
+fn reads_settings_from_profile() {
     let server = S3Server::start();
     server.put("in/text", "some words\n");
-    let folder = tempfile::tempdir().expect("a folder");
-    let (config, keys) = (folder.path().join("config"), folder.path().join("credentials"));
+    let dir = tempfile::tempdir().expect("a directory");
+    let (config, keys) = (dir.path().join("config"), dir.path().join("credentials"));
     let settings = format!("[profile me]\nregion = eu-test-1\nendpoint_url = {}\n", server.url());
     fs::write(&config, settings).expect("written");
     let key = format!("[me]\naws_access_key_id = {KEY_ID}\naws_secret_access_key = secret\n");
@@ -117,23 +117,23 @@ fn a_profile_has_what_a_bucket_needs() {
     job.env("AWS_CONFIG_FILE", config).env("AWS_SHARED_CREDENTIALS_FILE", keys);
     job.env("AWS_PROFILE", "me");
     succeed(job);
-    assert_eq!(union(&server, "out/"), b"some 1\nwords 1\n");
+    assert_eq!(merged_output(&server, "out/"), b"some 1\nwords 1\n");
 }
 
 /// Permanent errors are reported with their cause, and nothing is written.
 #[test]
-fn what_does_not_pass_is_told_before_any_work() {
+fn reports_permanent_errors_before_running() {
     let server = S3Server::start();
     server.put("in/text", "some words\n");
     server.put("full/mr-out-0", "");
     let input = format!("s3://{BUCKET}/in");
     let output = format!("s3://{BUCKET}/out");
-    let check = |command: &mut Command, expect: &[&str]| {
-        let done = command.output().expect("kontiki runs");
-        let said = stderr(&done);
-        assert!(!done.status.success(), "{said}");
-        for text in expect {
-            assert!(said.contains(text), "no {text} in {said}");
+    let check = |command: &mut Command, expected: &[&str]| {
+        let finished = command.output().expect("run kontiki");
+        let stdout = stderr(&finished);
+        assert!(!finished.status.success(), "{stdout}");
+        for text in expected {
+            assert!(stdout.contains(text), "no {text} in {stdout}");
         }
         assert_eq!(server.objects("").len(), 2, "nothing was written");
         assert_eq!(server.parts(), 0);
@@ -163,7 +163,7 @@ fn what_does_not_pass_is_told_before_any_work() {
 /// Eight seconds of `SlowDown`, a lost response to a completed upload, and unusual keys left by
 /// other programs.
 #[test]
-fn what_services_do_is_borne() {
+fn tolerates_throttling_lost_responses_and_odd_keys() {
     let server = S3Server::start();
     for (key, text) in [
         ("in/", ""),
@@ -183,17 +183,17 @@ fn what_services_do_is_borne() {
     server.finish_silently(1);
     succeed(run(&server.url(), &[&arguments[..], &[&output]].concat()));
     let expected = b"one in/a//b\nthree in/what?\ntwo in/part#1\n";
-    assert_eq!(union(&server, "out/mr-out-"), expected);
+    assert_eq!(merged_output(&server, "out/mr-out-"), expected);
     // A failed job's objects are deleted one at a time.
     let half = "text=$(cat); case $text in *two*) sleep 1; exit 1;; esac; echo $text";
     let output = format!("s3://{BUCKET}/failed");
     let failing = ["--mapper", "cat", "--reducer", half, "--input", &input, "--output", &output];
-    let done = run(&server.url(), &failing).output().expect("kontiki runs");
-    assert!(!done.status.success());
-    assert_eq!(server.objects("failed/").len(), 0, "{}", stderr(&done));
+    let finished = run(&server.url(), &failing).output().expect("run kontiki");
+    assert!(!finished.status.success());
+    assert_eq!(server.objects("failed/").len(), 0, "{}", stderr(&finished));
     // Virtual-hosted style. The host name does not resolve, so the mock server acts as a proxy.
     let mut hosted = run("http://s3.test", &[&arguments[..], &["s3://books/hosted"]].concat());
     hosted.env("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true").env("http_proxy", server.url());
     succeed(hosted);
-    assert_eq!(union(&server, "hosted/"), expected);
+    assert_eq!(merged_output(&server, "hosted/"), expected);
 }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use kontiki_testkit::process::Process;
 use serde_json::Value;
 
-use super::support::cluster::{LIMIT, MrCluster, of_maps};
-use super::support::job::Work;
-use super::{amount, figure, is_full};
+use super::support::cluster::{MrCluster, TIMEOUT, map_stat};
+use super::support::job::SlowJob;
+use super::{figure, is_full, scaled};
 
 fn seconds(report: &Value) -> f64 {
     report["seconds"].as_f64().expect("seconds")
@@ -22,24 +22,25 @@ fn median(mut all: Vec<f64>) -> f64 {
 
 /// Kills and immediately restarts one of two workers at 25%, 50% and 75% of the map tasks.
 #[test]
-fn a_kill_costs_little() {
+fn killed_worker_slowdown_is_bounded() {
     let mut cluster = MrCluster::start(2, Duration::from_secs(10));
-    let work = Work::new(cluster.root.path());
+    let slow_job = SlowJob::new(cluster.root.path());
     let mut undisturbed = Vec::new();
     let mut killed: [Vec<f64>; 3] = Default::default();
-    for round in 0..amount(3, 1) {
-        undisturbed.push(seconds(&work.check(&mut work.run(&cluster, &format!("out-{round}")))));
-        for (quarter, times) in (1..).zip(&mut killed).skip(amount(0, 2)) {
-            let mut run = work.run(&cluster, &format!("out-{round}-{quarter}"));
-            let total = of_maps(&cluster.some_job(), "total");
-            cluster.maps_done(total * quarter / 4);
+    for round in 0..scaled(3, 1) {
+        undisturbed
+            .push(seconds(&slow_job.check(&mut slow_job.run(&cluster, &format!("out-{round}")))));
+        for (quarter, times) in (1..).zip(&mut killed).skip(scaled(0, 2)) {
+            let mut run = slow_job.run(&cluster, &format!("out-{round}-{quarter}"));
+            let total = map_stat(&cluster.await_job(), "total");
+            cluster.await_maps_done(total * quarter / 4);
             cluster.replace_worker(0);
-            times.push(seconds(&work.check(&mut run)));
+            times.push(seconds(&slow_job.check(&mut run)));
         }
     }
     let undisturbed = median(undisturbed);
     figure("seconds_undisturbed", format!("{undisturbed:.2}"));
-    for (quarter, times) in (1..).zip(killed).skip(amount(0, 2)) {
+    for (quarter, times) in (1..).zip(killed).skip(scaled(0, 2)) {
         let cost = median(times) / undisturbed - 1.0;
         figure(&format!("cost_of_a_kill_at_{}_percent", quarter * 25), format!("{cost:.2}"));
         assert!(!is_full() || cost <= 0.35, "a kill costs {:.0} %", cost * 100.0);
@@ -56,28 +57,29 @@ fn slow_down(process: &Process) {
 
 /// One of four workers is ten times slower than the others.
 #[test]
-fn a_slow_worker_costs_little() {
+fn straggler_slowdown_is_bounded() {
     let cluster = MrCluster::start(4, Duration::from_secs(10));
-    let work = Work::new(cluster.root.path());
-    let (mut even, mut slow, mut twice) = (Vec::new(), Vec::new(), Vec::new());
-    for round in 0..amount(3, 1) {
-        even.push(seconds(&work.check(&mut work.run(&cluster, &format!("even-{round}")))));
-        let mut run = work.run(&cluster, &format!("slow-{round}"));
-        let begun = Instant::now();
-        while run.process.exit_status().is_none() && begun.elapsed() < LIMIT {
+    let slow_job = SlowJob::new(cluster.root.path());
+    let (mut baseline, mut slow, mut backup_shares) = (Vec::new(), Vec::new(), Vec::new());
+    for round in 0..scaled(3, 1) {
+        baseline
+            .push(seconds(&slow_job.check(&mut slow_job.run(&cluster, &format!("even-{round}")))));
+        let mut run = slow_job.run(&cluster, &format!("slow-{round}"));
+        let start = Instant::now();
+        while run.process.exit_status().is_none() && start.elapsed() < TIMEOUT {
             slow_down(&cluster.workers[0]);
         }
-        let report = work.check(&mut run);
+        let report = slow_job.check(&mut run);
         slow.push(seconds(&report));
-        let tasks = of_maps(&report, "total") + report["reduces"]["total"].as_u64().unwrap_or(0);
+        let tasks = map_stat(&report, "total") + report["reduces"]["total"].as_u64().unwrap_or(0);
         let backups =
-            of_maps(&report, "backups") + report["reduces"]["backups"].as_u64().unwrap_or(0);
-        twice.push(backups as f64 / tasks as f64);
+            map_stat(&report, "backups") + report["reduces"]["backups"].as_u64().unwrap_or(0);
+        backup_shares.push(backups as f64 / tasks as f64);
     }
-    let cost = median(slow) / median(even) - 1.0;
-    let twice = twice.into_iter().fold(0.0, f64::max);
+    let cost = median(slow) / median(baseline) - 1.0;
+    let backup_shares = backup_shares.into_iter().fold(0.0, f64::max);
     figure("cost_of_a_slow_worker", format!("{cost:.2}"));
-    figure("share_of_tasks_run_twice", format!("{twice:.3}"));
+    figure("share_of_tasks_run_twice", format!("{backup_shares:.3}"));
     assert!(!is_full() || cost <= 0.5, "a slow worker costs {:.0} %", cost * 100.0);
-    assert!(twice <= 0.1, "{:.0} % of the tasks ran twice", twice * 100.0);
+    assert!(backup_shares <= 0.1, "{:.0} % of the tasks ran twice", backup_shares * 100.0);
 }

@@ -11,8 +11,8 @@ use kontiki_testkit::cluster::LocalCluster;
 use kontiki_testkit::process::Process;
 use kontiki_types::Slot;
 
-use super::support::cluster::{LIMIT, MrCluster, of_maps};
-use super::{figure, kontiki, sorted, union, until};
+use super::support::cluster::{MrCluster, TIMEOUT, map_stat};
+use super::{figure, kontiki, merged_output, sorted, until};
 
 /// A three-node store on loopback.
 pub(super) struct Store {
@@ -24,23 +24,23 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub(super) fn start(folder: &Path) -> Self {
-        Self::start_with(folder, "", Options::default())
+    pub(super) fn start(dir: &Path) -> Self {
+        Self::start_with(dir, "", Options::default())
     }
 
     /// Starts a store with these settings, and a client with these options.
-    fn start_with(folder: &Path, settings: &str, options: Options) -> Self {
-        Self::start_groups(folder, settings, options, 1)
+    fn start_with(dir: &Path, settings: &str, options: Options) -> Self {
+        Self::start_groups(dir, settings, options, 1)
     }
 
-    fn start_groups(folder: &Path, settings: &str, options: Options, groups: u32) -> Self {
-        let config = folder.join("store.toml");
+    fn start_groups(dir: &Path, settings: &str, options: Options, groups: u32) -> Self {
+        let config = dir.join("store.toml");
         fs::write(&config, settings).expect("written");
         let mut command = Command::new(kontiki());
         command.args(["up", "--base-port", "0", "--memory", "16MiB", "--config"]);
-        command.arg(config).arg("--dir").arg(folder.join("store"));
+        command.arg(config).arg("--dir").arg(dir.join("store"));
         command.args(["--groups", &groups.to_string()]);
-        let cluster = LocalCluster::launch(Process::start(command, &folder.join("store-log")));
+        let cluster = LocalCluster::launch(Process::start(command, &dir.join("store-log")));
         let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.grpc.clone()).collect();
         let client = Client::connect(&addresses, options).expect("a client");
         Self { cluster, addresses, client }
@@ -55,8 +55,8 @@ impl Store {
 
     fn fill(&self, pairs: &BTreeMap<String, String>) {
         let pairs: Vec<_> = pairs.iter().collect();
-        for some in pairs.chunks(500) {
-            let sets = some.iter().map(|(key, value)| Op::Set {
+        for chunk in pairs.chunks(500) {
+            let sets = chunk.iter().map(|(key, value)| Op::Set {
                 key: (*key).clone().into(),
                 value: (*value).clone().into(),
             });
@@ -65,16 +65,16 @@ impl Store {
     }
 
     /// Reads all keys under a prefix with a job, as `key TAB value` lines.
-    fn read(&self, folder: &Path, prefix: &str) -> Vec<u8> {
-        let output = folder.join(format!("read-{}", super::random(u64::MAX)));
+    fn read(&self, dir: &Path, prefix: &str) -> Vec<u8> {
+        let output = dir.join(format!("read-{}", super::random(u64::MAX)));
         let mut command = job(&["--mapper", "cat", "--reducer", "NONE"]);
         command.args(["--input", &self.url(0, prefix), "--output"]).arg(&output);
-        let done = command.output().expect("kontiki runs");
-        if stderr(&done).contains("there is no") {
+        let finished = command.output().expect("run kontiki");
+        if stderr(&finished).contains("there is no") {
             return Vec::new();
         }
-        assert!(done.status.success(), "{}", stderr(&done));
-        union(&output)
+        assert!(finished.status.success(), "{}", stderr(&finished));
+        merged_output(&output)
     }
 }
 
@@ -84,16 +84,16 @@ fn job(arguments: &[&str]) -> Command {
     command
 }
 
-fn stderr(done: &Output) -> String {
-    String::from_utf8_lossy(&done.stderr).into_owned()
+fn stderr(finished: &Output) -> String {
+    String::from_utf8_lossy(&finished.stderr).into_owned()
 }
 
 fn succeed(command: &mut Command) {
-    let done = command.output().expect("kontiki runs");
-    assert!(done.status.success(), "{}", stderr(&done));
+    let finished = command.output().expect("run kontiki");
+    assert!(finished.status.success(), "{}", stderr(&finished));
 }
 
-fn some_pairs(count: usize) -> BTreeMap<String, String> {
+fn sample_pairs(count: usize) -> BTreeMap<String, String> {
     let words = ["the", "sea", "and", "all", "that", "in", "them", "is"];
     let value = |number: usize| format!("{} {}", words[number % 8], words[number / 8 % 8]);
     let pair = |number| (format!("in/{number}"), value(number));
@@ -104,44 +104,44 @@ fn some_pairs(count: usize) -> BTreeMap<String, String> {
 
 /// Returns the input lines that a job should see for these pairs.
 fn lines(pairs: &BTreeMap<String, String>) -> Vec<u8> {
-    let of_prefix = pairs.iter().filter_map(|(key, value)| Some((key.strip_prefix("in/")?, value)));
-    let lines: String = of_prefix.map(|(key, value)| format!("{key}\t{value}\n")).collect();
+    let matching = pairs.iter().filter_map(|(key, value)| Some((key.strip_prefix("in/")?, value)));
+    let lines: String = matching.map(|(key, value)| format!("{key}\t{value}\n")).collect();
     sorted(lines.as_bytes())
 }
 
 /// Every key of every group is read exactly once, also after slot migrations.
 #[test]
-fn keys_of_every_group_are_records() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = Store::start_groups(folder.path(), "", Options::default(), 3);
-    let pairs = some_pairs(300);
+fn reads_keys_of_all_groups() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::start_groups(dir.path(), "", Options::default(), 3);
+    let pairs = sample_pairs(300);
     for (key, value) in &pairs {
         store.client.set(key.as_bytes(), value.as_bytes()).expect("written");
     }
-    let read = store.read(folder.path(), "in/");
+    let read = store.read(dir.path(), "in/");
     assert!(read == lines(&pairs), "{}", String::from_utf8_lossy(&read));
     let mut command = Command::new(kontiki());
     command.args(["cluster", "move", "--slots", "0-3000", "--to", "3", "--no-wait"]);
     command.args(["--addr", &store.addresses[0]]);
     succeed(&mut command);
     // During a migration, the listing waits and then uses the new ownership.
-    let read = store.read(folder.path(), "in/");
+    let read = store.read(dir.path(), "in/");
     assert!(read == lines(&pairs), "{}", String::from_utf8_lossy(&read));
     // Workers write fenced results to arbitrary slots, and no fence key remains.
     let (input, output) = (store.url(0, "in/"), store.url(1, "copy/"));
     let cat = ["--mapper", "cat", "--reducer", "cat", "--reduces", "2", "--processes"];
     succeed(job(&cat).args(["--input", &input, "--output", &output]));
-    assert!(store.read(folder.path(), "copy/") == lines(&pairs), "other results");
+    assert!(store.read(dir.path(), "copy/") == lines(&pairs), "wrong results");
 }
 
 /// Each collection element is one record, with its parts as columns. Output never overwrites a
 /// collection.
 #[test]
-fn elements_of_collections_are_records() {
+fn reads_collection_elements_as_records() {
     const MANY: usize = 30_000;
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = Store::start(folder.path());
-    let command = |args: &[&str]| store.client.command(args).expect("an answer");
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::start(dir.path());
+    let command = |args: &[&str]| store.client.command(args).expect("a reply");
     command(&["SET", "in/string", "a\tb"]);
     command(&["HSET", "in/hash", "city", "Porto", "a\tfield", "a\tvalue"]);
     command(&["RPUSH", "in/list", "one", "two", "one"]);
@@ -162,39 +162,39 @@ fn elements_of_collections_are_records() {
     let expected = "hash\ta\\tfield\ta\tvalue\nhash\tcity\tPorto\nlist\tone\nlist\tone\nlist\ttwo\nset\t7\n\
                     sorted\tfirst\t1.5\nsorted\tlast\tinf\nstream\t5-1\tfield\tvalue\tfield\tother\n\
                     string\ta\tb\n";
-    let read = store.read(folder.path(), "in/");
+    let read = store.read(dir.path(), "in/");
     assert_eq!(String::from_utf8_lossy(&read), expected);
     let many: String = (0..MANY).map(|number| format!("set\t{}\n", member(number))).collect();
-    assert!(store.read(folder.path(), "many/") == sorted(many.as_bytes()), "other members");
-    let mut refused =
+    assert!(store.read(dir.path(), "many/") == sorted(many.as_bytes()), "wrong members");
+    let mut rejected =
         job(&["wc", "--input", &store.url(0, "in/"), "--output", &store.url(0, "many/")]);
-    let refused = refused.output().expect("kontiki runs");
-    assert!(!refused.status.success(), "the output would replace a set");
+    let rejected = rejected.output().expect("run kontiki");
+    assert!(!rejected.status.success(), "the output would replace a set");
     assert_eq!(command(&["SCARD", "many/set"]).integer(), Some(MANY as i64));
 }
 
 /// Threads and processes read the same data. Each pair is one line, whatever bytes it contains.
 #[test]
-fn keys_are_records_and_results_are_keys() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = Store::start(folder.path());
-    let mut pairs = some_pairs(3000);
+fn store_input_and_output_round_trip() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::start(dir.path());
+    let mut pairs = sample_pairs(3000);
     store.fill(&pairs);
     store.client.set(b"in/tab\tand\nline\\", b"\xff\ttab\nline\\").expect("written");
     let text = [lines(&pairs), b"tab\\tand\\nline\\\\\t\xff\ttab\\nline\\\\\n".to_vec()].concat();
     let cat = ["--mapper", "cat", "--reducer", "cat", "--reduces", "3", "--split-size", "5000"];
-    for (name, how) in [("threads", None), ("processes", Some("--processes"))] {
-        let output = folder.path().join(name);
+    for (name, mode) in [("threads", None), ("processes", Some("--processes"))] {
+        let output = dir.path().join(name);
         let mut command = job(&cat);
-        command.args(["--input", &store.url(0, "in/"), "--output"]).arg(&output).args(how);
+        command.args(["--input", &store.url(0, "in/"), "--output"]).arg(&output).args(mode);
         succeed(&mut command);
-        assert!(union(&output) == sorted(&text), "{name}");
+        assert!(merged_output(&output) == sorted(&text), "{name}");
         // Round trip.
         let copy = store.url(1, &format!("copy-{name}/"));
         let mut command = job(&cat);
-        command.args(["--input", &store.url(2, "in/"), "--output", &copy]).args(how);
+        command.args(["--input", &store.url(2, "in/"), "--output", &copy]).args(mode);
         succeed(&mut command);
-        let read = store.read(folder.path(), &format!("copy-{name}/"));
+        let read = store.read(dir.path(), &format!("copy-{name}/"));
         assert!(read == sorted(&text), "{name}: {}", String::from_utf8_lossy(&read));
         let value = store.client.get(format!("copy-{name}/tab\tand\nline\\")).expect("read");
         assert_eq!(value.expect("it is there").value, &b"\xff\ttab\nline\\"[..]);
@@ -208,10 +208,10 @@ fn keys_are_records_and_results_are_keys() {
         + pairs.values().filter(|value| *value == "sea sea").count();
     let counted = store.client.get("counts/sea").expect("read").expect("it is there");
     assert_eq!(counted.value, expected.to_string());
-    let words = store.read(folder.path(), "counts/");
+    let words = store.read(dir.path(), "counts/");
     assert_eq!(words.split(|byte| *byte == b'\n').count(), 8 + 1, "and nothing but words");
     // The sort job's partition boundaries come from a sample of the keys.
-    let output = folder.path().join("sorted");
+    let output = dir.path().join("sorted");
     let mut sort = job(&["sort", "--reduces", "4", "--input", &store.url(0, "in/"), "--output"]);
     succeed(sort.arg(&output));
     let outputs: Vec<u8> = (0..4)
@@ -224,10 +224,10 @@ fn keys_are_records_and_results_are_keys() {
 /// Snapshot reads: while a writer keeps updating all keys together, each job sees them with a
 /// single value.
 #[test]
-fn a_job_sees_one_moment() {
+fn job_reads_consistent_snapshot() {
     const KEYS: usize = 400;
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = Store::start(folder.path());
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::start(dir.path());
     let set_all = |client: &Client, round: usize| {
         let sets = (0..KEYS).map(|number| Op::Set {
             key: format!("in/{number}").into(),
@@ -248,13 +248,13 @@ fn a_job_sees_one_moment() {
         });
         for number in 0..6 {
             let before = rounds.load(std::sync::atomic::Ordering::SeqCst);
-            let output = folder.path().join(format!("out-{number}"));
+            let output = dir.path().join(format!("out-{number}"));
             // Use many slow map tasks.
             let mapper = "sleep 0.05; cut -f 2";
             let mut command = job(&["--mapper", mapper, "--reducer", "uniq -c", "--reduces", "1"]);
             command.args(["--split-size", "300", "--input", &store.url(number % 3, "in/")]);
             succeed(command.arg("--output").arg(&output));
-            let text = String::from_utf8(union(&output)).expect("text");
+            let text = String::from_utf8(merged_output(&output)).expect("text");
             let words: Vec<usize> =
                 text.split_whitespace().map(|word| word.parse().expect("a number")).collect();
             assert_eq!((words.len(), words[0]), (2, KEYS), "one value: {text}");
@@ -268,7 +268,7 @@ fn a_job_sees_one_moment() {
 }
 
 /// Returns the partition that the engine assigns to a key.
-fn reduce_of(key: &str, reduces: u32) -> u32 {
+fn partition_of(key: &str, reduces: u32) -> u32 {
     let hash = key
         .bytes()
         .fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
@@ -278,7 +278,7 @@ fn reduce_of(key: &str, reduces: u32) -> u32 {
 /// Fencing. A worker is killed while it writes its output, or suspended beyond its lease and
 /// resumed after another worker has written everything. The keys must have the values of the last
 /// attempt that was allowed to commit. Late writes of the first attempt have no effect.
-fn keys_are_those_of_one_attempt(groups: u32) {
+fn check_fencing(groups: u32) {
     // In a sharded store, each slot takes a separate write.
     let lines = if groups == 1 { 30_000 } else { 4_000 };
     // Two slots, so that the reduce task that waits for the test cannot occupy the only one.
@@ -288,14 +288,15 @@ fn keys_are_those_of_one_attempt(groups: u32) {
     let keys: Vec<String> = (0..lines).map(|line| format!("{line:06}")).collect();
     let text: String = keys.iter().map(|key| format!("{key}\tvalue of {key}\n")).collect();
     fs::write(&input, &text).expect("an input");
-    let mut of_first: Vec<&String> = keys.iter().filter(|key| reduce_of(key, 2) == 0).collect();
+    let mut first_partition: Vec<&String> =
+        keys.iter().filter(|key| partition_of(key, 2) == 0).collect();
     for (round, name) in ["killed", "stopped"].into_iter().enumerate() {
         let key_of = |key: &str| format!("{name}/{key}");
         if groups > 1 {
             // The keys are written in slot order.
-            of_first.sort_by_key(|key| Slot::of(key_of(key).as_bytes()));
+            first_partition.sort_by_key(|key| Slot::of(key_of(key).as_bytes()));
         }
-        let (first, last) = (of_first[0], of_first[of_first.len() - 1]);
+        let (first, last) = (first_partition[0], first_partition[first_partition.len() - 1]);
         let value = |key: &str| {
             let found = store.client.get(key_of(key)).expect("read");
             found.map(|found| String::from_utf8(found.value.to_vec()).expect("text"))
@@ -313,7 +314,7 @@ fn keys_are_those_of_one_attempt(groups: u32) {
         command.args(["--reduces", "2", "--split-size", "300000", "--input"]).arg(&input);
         command.args(["--output", &store.url(0, &key_of("")), "--coordinator", &cluster.url()]);
         let mut run = Process::start(command, &cluster.path(&format!("run-{name}")));
-        until("an output to be begun", LIMIT, || {
+        until("the first output key", TIMEOUT, || {
             assert!(run.exit_status().is_none(), "{name}: {}", run.stderr());
             value(first)
         });
@@ -323,11 +324,11 @@ fn keys_are_those_of_one_attempt(groups: u32) {
             "killed" => cluster.workers[writer].kill(),
             _ => cluster.workers[writer].signal("STOP"),
         }
-        assert_eq!(value(last), None, "it was cut off before the end");
-        let cut_off = value(first).expect("it was begun");
+        assert_eq!(value(last), None, "the attempt was interrupted before its last key");
+        let stale_value = value(first).expect("the first key");
         cluster.add_worker();
-        until("another attempt to write everything", LIMIT, || {
-            value(last).filter(|value| value[15..] != cut_off[15..])
+        until("another attempt to write everything", TIMEOUT, || {
+            value(last).filter(|value| value[15..] != stale_value[15..])
         });
         // An output's last write also marks it as done, so the output is complete.
         if name == "stopped" {
@@ -337,11 +338,11 @@ fn keys_are_those_of_one_attempt(groups: u32) {
             std::thread::sleep(Duration::from_secs(2));
             figure("running_before_and_after", format!("{before:?} {:?}", known(&cluster)));
         }
-        fs::write(&go, "").expect("the other reduce goes on");
-        let status = run.wait(LIMIT);
+        fs::write(&go, "").expect("release the other reduce task");
+        let status = run.wait(TIMEOUT);
         assert!(status.success(), "{}", run.stderr());
         let report: serde_json::Value = serde_json::from_str(&run.stdout()).expect("JSON");
-        assert!(of_maps(&report, "reruns") > 0, "its map outputs were gone: {report}");
+        assert!(map_stat(&report, "reruns") > 0, "its map outputs were gone: {report}");
         let found = store.read(cluster.root.path(), &key_of(""));
         let found = String::from_utf8(found).expect("text");
         let mut writers = [const { BTreeSet::new() }; 2];
@@ -349,41 +350,44 @@ fn keys_are_those_of_one_attempt(groups: u32) {
         for line in found.lines() {
             let (pair, writer) = line.rsplit_once(' ').expect("a writer");
             let key = pair.split('\t').next().expect("a key");
-            writers[reduce_of(key, 2) as usize].insert(writer.to_owned());
+            writers[partition_of(key, 2) as usize].insert(writer.to_owned());
             plain += &format!("{pair}\n");
         }
-        assert!(plain == text, "{name}: other keys: {report}");
+        assert!(plain == text, "{name}: wrong keys: {report}");
         assert!(writers.iter().all(|writers| writers.len() == 1), "{name}: {writers:?}");
-        assert!(!cut_off.ends_with(writers[0].first().expect("one")), "the first one was replaced");
+        assert!(
+            !stale_value.ends_with(writers[0].first().expect("one")),
+            "the first one was replaced"
+        );
         // Return to a single worker.
         cluster.workers[writer].kill();
     }
 }
 
 #[test]
-fn keys_are_those_of_one_attempt_though_workers_die_or_come_back_late() {
-    keys_are_those_of_one_attempt(1);
+fn fences_output_of_stale_attempt() {
+    check_fencing(1);
 }
 
 #[test]
-fn keys_of_many_groups_are_those_of_one_attempt_though_workers_die_or_come_back_late() {
-    keys_are_those_of_one_attempt(3);
+fn fences_output_of_stale_attempt_when_sharded() {
+    check_fencing(3);
 }
 
 /// A job that fails, or is invalid from the start, leaves no keys.
 #[test]
-fn what_goes_wrong_is_told_and_leaves_nothing() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = Store::start(folder.path());
-    store.fill(&some_pairs(50));
-    let check = |arguments: &[&str], expect: &[&str]| {
-        let done = job(arguments).output().expect("kontiki runs");
-        let said = stderr(&done);
-        assert!(!done.status.success(), "{said}");
-        for text in expect {
-            assert!(said.contains(text), "no {text} in {said}");
+fn failed_job_reports_error_and_leaves_no_keys() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::start(dir.path());
+    store.fill(&sample_pairs(50));
+    let check = |arguments: &[&str], expected: &[&str]| {
+        let finished = job(arguments).output().expect("run kontiki");
+        let stdout = stderr(&finished);
+        assert!(!finished.status.success(), "{stdout}");
+        for text in expected {
+            assert!(stdout.contains(text), "no {text} in {stdout}");
         }
-        assert_eq!(store.read(folder.path(), "out/"), b"");
+        assert_eq!(store.read(dir.path(), "out/"), b"");
     };
     let (input, output) = (store.url(0, "in/"), store.url(0, "out/"));
     check(&["wc", "--input", &store.url(0, "absent/"), "--output", &output], &["there is no key"]);
@@ -395,47 +399,47 @@ fn what_goes_wrong_is_told_and_leaves_nothing() {
         &["wc", "--input", "kontiki://127.0.0.1:1/x", "--output", &output],
         &["cannot reach a store at 127.0.0.1:1"],
     );
-    for how in [&[][..], &["--processes"]] {
+    for mode in [&[][..], &["--processes"]] {
         let failing = ["--mapper", "cat", "--reducer", "cat; exit 3", "--attempts", "2"];
         let ends = ["--input", &input, "--output", &output];
-        check(&[&failing[..], &ends, how].concat(), &["exit"]);
+        check(&[&failing[..], &ends, mode].concat(), &["exit"]);
     }
 }
 
 /// `mr run` and its workers take the password from the environment.
 #[test]
-fn a_store_may_ask_for_a_password() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("password");
+fn authenticates_with_password() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("password");
     fs::write(&file, "swordfish\n").expect("written");
     let settings = format!("requirepass-file = {:?}", file.display().to_string());
     let options = Options::default().password("swordfish");
-    let store = Store::start_with(folder.path(), &settings, options);
+    let store = Store::start_with(dir.path(), &settings, options);
     store.client.set("in/1", "the sea").expect("written");
     let (input, output) = (store.url(0, "in/"), store.url(0, "out/"));
     let arguments = ["wc", "--processes", "--input", &input, "--output", &output];
-    let done = job(&arguments).output().expect("kontiki runs");
-    assert!(stderr(&done).contains("needs the client password"), "{}", stderr(&done));
+    let finished = job(&arguments).output().expect("run kontiki");
+    assert!(stderr(&finished).contains("needs the client password"), "{}", stderr(&finished));
     succeed(job(&arguments).env("KONTIKI_PASSWORD_FILE", &file));
     assert!(store.client.get("out/sea").expect("read").is_some());
 }
 
 /// A view lives on one node. If that node dies, the job fails with a clear error.
 #[test]
-fn a_job_whose_view_is_gone_fails_and_says_why() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let store = Store::start(folder.path());
-    store.fill(&some_pairs(100));
-    let output = folder.path().join("out");
-    let mapper = format!("touch {}; sleep 2; cat", folder.path().join("begun").display());
+fn job_fails_when_view_is_lost() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let store = Store::start(dir.path());
+    store.fill(&sample_pairs(100));
+    let output = dir.path().join("out");
+    let mapper = format!("touch {}; sleep 2; cat", dir.path().join("begun").display());
     let arguments = ["--mapper", &mapper, "--reducer", "cat", "--split-size", "200"];
     let mut command = job(&arguments);
     command.args(["--input", &store.url(0, "in/"), "--output"]).arg(&output);
-    let mut run = Process::start(command, &folder.path().join("run-log"));
-    until("a map to begin", LIMIT, || folder.path().join("begun").exists().then_some(()));
+    let mut run = Process::start(command, &dir.path().join("run-log"));
+    until("a map to begin", TIMEOUT, || dir.path().join("begun").exists().then_some(()));
     store.cluster.nodes[0].signal("KILL");
-    assert!(!run.wait(LIMIT).success());
-    let said = run.stderr();
-    assert!(said.contains("as of index") && said.contains(&store.addresses[0]), "{said}");
+    assert!(!run.wait(TIMEOUT).success());
+    let stdout = run.stderr();
+    assert!(stdout.contains("as of index") && stdout.contains(&store.addresses[0]), "{stdout}");
     assert!(!output.exists(), "nothing is left");
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use super::{kontiki, sorted, union};
+use super::{kontiki, merged_output, sorted};
 
 const PYTHON_MAPPER: &str = "import re, sys
 for line in sys.stdin.buffer:
@@ -34,67 +34,70 @@ const AWK_REDUCER: &str =
 /// Runs the same commands as a shell pipeline.
 fn pipeline(input: &Path, mapper: &str, reducer: &str) -> Vec<u8> {
     let script = format!("cat {}/* | {mapper} | LC_ALL=C sort | {reducer}", input.display());
-    let done = Command::new("sh").args(["-c", &script]).output().expect("a shell");
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    sorted(&done.stdout)
+    let finished = Command::new("sh").args(["-c", &script]).output().expect("a shell");
+    assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
+    sorted(&finished.stdout)
 }
 
-fn check(folder: &Path, name: &str, mapper: &str, reducer: &str) {
-    let input = folder.join("input");
+fn check(dir: &Path, name: &str, mapper: &str, reducer: &str) {
+    let input = dir.join("input");
     let expected = pipeline(&input, mapper, reducer);
     assert!(!expected.is_empty());
-    for how in [&["--workers", "2"][..], &["--workers", "2", "--processes"]] {
-        let output = folder.join(format!("{name}-{}", how.len()));
+    for mode in [&["--workers", "2"][..], &["--workers", "2", "--processes"]] {
+        let output = dir.join(format!("{name}-{}", mode.len()));
         let mut run = Command::new(kontiki());
         run.args(["mr", "run", "--mapper", mapper, "--reducer", reducer, "--split-size", "5000"]);
-        run.args(how).arg("--quiet").arg("--input").arg(&input).arg("--output").arg(&output);
-        let done = run.output().expect("kontiki runs");
-        assert!(done.status.success(), "{name}: {}", String::from_utf8_lossy(&done.stderr));
-        assert!(union(&output) == expected, "{name} {how:?}: not what the shell gives");
+        run.args(mode).arg("--quiet").arg("--input").arg(&input).arg("--output").arg(&output);
+        let finished = run.output().expect("run kontiki");
+        assert!(finished.status.success(), "{name}: {}", String::from_utf8_lossy(&finished.stderr));
+        assert!(
+            merged_output(&output) == expected,
+            "{name} {mode:?}: differs from the shell pipeline"
+        );
     }
 }
 
 fn input() -> tempfile::TempDir {
-    let folder = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut generate = Command::new(kontiki());
     generate.args(["mr", "gen", "text", "--size", "20KiB", "--files", "2", "--output"]);
-    assert!(generate.arg(folder.path().join("input")).status().expect("kontiki runs").success());
-    folder
+    assert!(generate.arg(dir.path().join("input")).status().expect("run kontiki").success());
+    dir
 }
 
 #[test]
-fn python_gives_what_it_gives_in_a_shell() {
-    let folder = input();
+fn python_job_matches_shell_pipeline() {
+    let dir = input();
     let file = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         fs::write(&path, text).expect("a script");
         format!("python3 {}", path.display())
     };
     let mapper = file("map.py", PYTHON_MAPPER);
     let reducer = file("reduce.py", PYTHON_REDUCER);
-    check(folder.path(), "python", &mapper, &reducer);
+    check(dir.path(), "python", &mapper, &reducer);
 }
 
 #[test]
-fn awk_gives_what_it_gives_in_a_shell() {
-    let folder = input();
-    check(folder.path(), "awk", AWK_MAPPER, AWK_REDUCER);
+fn awk_job_matches_shell_pipeline() {
+    let dir = input();
+    check(dir.path(), "awk", AWK_MAPPER, AWK_REDUCER);
 }
 
 fn run(arguments: &[&str], output: &Path) -> std::process::Output {
     let mut run = Command::new(kontiki());
     run.args(["mr", "run", "--quiet"]).args(arguments).arg("--output").arg(output);
-    run.output().expect("kontiki runs")
+    run.output().expect("run kontiki")
 }
 
 /// A mapper is found by its bare name, and reads a file shipped with the job. Each attempt has its
 /// own working directory, isolated from other attempts.
 #[test]
-fn files_travel_with_a_job() {
-    let folder = tempfile::tempdir().expect("a folder");
+fn ships_files_with_job() {
+    let dir = tempfile::tempdir().expect("a directory");
     let script = |name: &str, text: &str| {
-        let path = folder.path().join("scripts").join(name);
-        fs::create_dir_all(path.parent().expect("a parent")).expect("made");
+        let path = dir.path().join("scripts").join(name);
+        fs::create_dir_all(path.parent().expect("a parent")).expect("create the directory");
         fs::write(&path, text).expect("written");
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         fs::set_permissions(&path, mode).expect("set");
@@ -106,7 +109,7 @@ fn files_travel_with_a_job() {
     );
     let reducer = script("reduce.sh", "#!/bin/sh\nset -e\n[ ! -e mine ]\n: >mine\nuniq\n");
     let stop = script("stop.txt", "the\nand\n");
-    let input = folder.path().join("input");
+    let input = dir.path().join("input");
     let words = ["the", "sea", "and", "all", "sea"];
     let text: String = (0..500).map(|number| format!("{}\n", words[number % 5])).collect();
     fs::write(&input, text).expect("written");
@@ -119,41 +122,44 @@ fn files_travel_with_a_job() {
         ["--input", &input, "--reduces", "3"],
     ];
     let job = job.concat();
-    for (name, how) in [
+    for (name, flags) in [
         ("threads", &["--workers", "3"][..]),
         ("processes", &["--workers", "2", "--processes"]),
         ("sequential", &["--sequential"]),
     ] {
-        let output = folder.path().join(name);
-        let done = run(&[&job, how].concat(), &output);
-        assert!(done.status.success(), "{name}: {}", String::from_utf8_lossy(&done.stderr));
-        assert_eq!(String::from_utf8_lossy(&union(&output)), "all\nsea\n", "{name}");
-        let left = fs::read_dir(&output).expect("a folder").flatten();
+        let output = dir.path().join(name);
+        let finished = run(&[&job, flags].concat(), &output);
+        assert!(finished.status.success(), "{name}: {}", String::from_utf8_lossy(&finished.stderr));
+        assert_eq!(String::from_utf8_lossy(&merged_output(&output)), "all\nsea\n", "{name}");
+        let entries = fs::read_dir(&output).expect("a directory").flatten();
         assert!(
-            left.into_iter().all(|one| one.file_name().to_string_lossy().starts_with("mr-out"))
+            entries.into_iter().all(|one| one.file_name().to_string_lossy().starts_with("mr-out"))
         );
     }
-    let folder = folder.path();
-    for (files, expect) in [
+    let dir = dir.path();
+    for (files, expected) in [
         ("absent.sh", "there is no file absent.sh"),
         (&*format!("{stop},{stop}"), "two of --files are called stop.txt"),
-        (&*folder.to_string_lossy(), "is not a file"),
+        (&*dir.to_string_lossy(), "is not a file"),
     ] {
         let arguments =
             ["--mapper", "cat", "--reducer", "cat", "--input", &input, "--files", files];
-        let done = run(&arguments, &folder.join("wrong"));
-        let said = String::from_utf8_lossy(&done.stderr);
-        assert!(!done.status.success() && said.contains(expect), "no {expect} in {said}");
-        assert!(!folder.join("wrong").exists());
+        let finished = run(&arguments, &dir.join("wrong"));
+        let stdout = String::from_utf8_lossy(&finished.stderr);
+        assert!(
+            !finished.status.success() && stdout.contains(expected),
+            "no {expected} in {stdout}"
+        );
+        assert!(!dir.join("wrong").exists());
     }
 }
 
 /// With two-field keys, keys that agree in the partitioning field go to the same output, and each
 /// output is sorted by the whole key.
 #[test]
-fn a_partitioner_looks_at_fields() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let input = folder.path().join("input");
+fn partitions_by_key_fields() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let input = dir.path().join("input");
     let text: String = (0..600).map(|at| format!("{}.{}.x\n", at * 7 % 20, at % 30)).collect();
     fs::write(&input, &text).expect("written");
     let input = input.to_string_lossy();
@@ -163,11 +169,11 @@ fn a_partitioner_looks_at_fields() {
         ["--split-size", "1000", "--workers", "2", "--input", &input],
     ]
     .concat();
-    for (how, field) in [("first-field", 0), ("-k1,1", 0), ("-k2", 1), ("hash", 2)] {
-        let output = folder.path().join(how);
-        let done = run(&[&job[..], &["--partitioner", how]].concat(), &output);
-        assert!(done.status.success(), "{how}: {}", String::from_utf8_lossy(&done.stderr));
-        assert!(union(&output) == sorted(text.as_bytes()), "{how}");
+    for (mode, field) in [("first-field", 0), ("-k1,1", 0), ("-k2", 1), ("hash", 2)] {
+        let output = dir.path().join(mode);
+        let finished = run(&[&job[..], &["--partitioner", mode]].concat(), &output);
+        assert!(finished.status.success(), "{mode}: {}", String::from_utf8_lossy(&finished.stderr));
+        assert!(merged_output(&output) == sorted(text.as_bytes()), "{mode}");
         let mut outputs_of = BTreeMap::<String, BTreeSet<usize>>::new();
         for number in 0..5 {
             let found = fs::read_to_string(output.join(format!("mr-out-{number}"))).expect("text");
@@ -179,11 +185,11 @@ fn a_partitioner_looks_at_fields() {
         }
         let together = outputs_of.values().all(|outputs| outputs.len() == 1);
         // Hashing the whole key scatters the keys of `x`.
-        assert_eq!(together, how != "hash", "{how}: {outputs_of:?}");
+        assert_eq!(together, mode != "hash", "{mode}: {outputs_of:?}");
     }
-    let wrong = run(&[&job[..], &["--partitioner", "-k0"]].concat(), &folder.path().join("wrong"));
-    assert!(String::from_utf8_lossy(&wrong.stderr).contains("-kFROM"), "{wrong:?}");
+    let rejected = run(&[&job[..], &["--partitioner", "-k0"]].concat(), &dir.path().join("wrong"));
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("-kFROM"), "{rejected:?}");
     let built_in = ["wc", "--input", &input, "--partitioner", "first-field"];
-    let wrong = run(&built_in, &folder.path().join("wrong"));
-    assert!(String::from_utf8_lossy(&wrong.stderr).contains("--mapper"), "{wrong:?}");
+    let rejected = run(&built_in, &dir.path().join("wrong"));
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("--mapper"), "{rejected:?}");
 }

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use super::{amount, figure, kontiki, random, union};
+use super::{figure, kontiki, merged_output, random, scaled};
 
 /// Awkward input: mixed line endings, non-text bytes, letters of many scripts, marks and digits
 /// that are not letters, and no final newline.
@@ -14,7 +14,7 @@ const FIXTURE: &[u8] = "It's a test\r\nstra\u{df}e na\u{ef}ve \u{3b1}\u{3b2}\u{3
     .as_bytes();
 
 /// Returns the files in `KONTIKI_BOOKS` if it is set, otherwise text from `mr gen`.
-fn inputs(folder: &Path) -> Vec<PathBuf> {
+fn inputs(dir: &Path) -> Vec<PathBuf> {
     let mut files: Vec<PathBuf> = match std::env::var_os("KONTIKI_BOOKS") {
         Some(books) => {
             let entries = fs::read_dir(books).expect("the books");
@@ -27,54 +27,61 @@ fn inputs(folder: &Path) -> Vec<PathBuf> {
                 "gen",
                 "text",
                 "--size",
-                amount("3MiB", "100KiB"),
+                scaled("3MiB", "100KiB"),
                 "--files",
                 "3",
             ]);
-            generate.arg("--output").arg(folder.join("text"));
-            assert!(generate.status().expect("kontiki runs").success());
-            (0..3).map(|number| folder.join(format!("text/part-{number}"))).collect()
+            generate.arg("--output").arg(dir.join("text"));
+            assert!(generate.status().expect("run kontiki").success());
+            (0..3).map(|number| dir.join(format!("text/part-{number}"))).collect()
         }
     };
-    let odd = folder.join("odd");
+    let odd = dir.join("odd");
     fs::write(&odd, [FIXTURE, b" bad\xffbyte\xc3 \xf0\x9f end"].concat()).expect("a file");
     files.push(odd);
     files.sort();
     files
 }
 
-fn run(app: &str, files: &[PathBuf], how: &[&str], output: &Path) -> Vec<u8> {
+fn run(app: &str, files: &[PathBuf], mode: &[&str], output: &Path) -> Vec<u8> {
     let mut command = Command::new(kontiki());
-    command.args(["mr", "run", app, "--quiet"]).args(how).arg("--output").arg(output);
-    let done = command.arg("--input").args(files).output().expect("kontiki runs");
-    assert!(done.status.success(), "{app} {how:?}: {}", String::from_utf8_lossy(&done.stderr));
-    union(output)
+    command.args(["mr", "run", app, "--quiet"]).args(mode).arg("--output").arg(output);
+    let finished = command.arg("--input").args(files).output().expect("run kontiki");
+    assert!(
+        finished.status.success(),
+        "{app} {mode:?}: {}",
+        String::from_utf8_lossy(&finished.stderr)
+    );
+    merged_output(output)
 }
 
 #[test]
-fn any_splits_give_what_an_independent_program_gives() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let files = inputs(folder.path());
+fn any_split_size_matches_reference() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let files = inputs(dir.path());
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../bench/mr/words.py");
     let largest = files.iter().map(|file| fs::metadata(file).expect("a file").len()).max();
-    let (mut runs, sizes) = (0, amount(64, 3));
+    let (mut runs, sizes) = (0, scaled(64, 3));
     for (app, name) in [("wc", "wc"), ("indexer", "index")] {
         let independent = Command::new("python3").arg(&script).arg(name).args(&files).output();
         let independent = independent.expect("python3 runs");
         assert!(independent.status.success());
-        let output = folder.path().join(format!("{app}-sequential"));
-        let alone = run(app, &files, &["--sequential"], &output);
-        assert!(alone == independent.stdout, "{app}: not what words.py gives");
+        let output = dir.path().join(format!("{app}-sequential"));
+        let sequential = run(app, &files, &["--sequential"], &output);
+        assert!(sequential == independent.stdout, "{app}: differs from words.py");
         for size in 0..sizes {
             // Split sizes are log-uniform, from a few lines to whole files.
             let split = (largest.unwrap_or(1) >> random(10)).max(100) + random(1000);
             let split = split.to_string();
-            let output = folder.path().join(format!("{app}-{size}"));
-            let mut how = vec!["--split-size", &split, "--workers", "2"];
+            let output = dir.path().join(format!("{app}-{size}"));
+            let mut mode = vec!["--split-size", &split, "--workers", "2"];
             if size % 3 == 0 {
-                how.push("--processes");
+                mode.push("--processes");
             }
-            assert!(run(app, &files, &how, &output) == alone, "{app}: another output, {how:?}");
+            assert!(
+                run(app, &files, &mode, &output) == sequential,
+                "{app}: wrong output, {mode:?}"
+            );
             fs::remove_dir_all(&output).expect("removed");
             runs += 1;
         }

@@ -10,52 +10,52 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use crate::support::{Client, Cluster, amount, figure, folder, kontiki};
+use crate::support::{Client, Cluster, figure, kontiki, scaled, temp_dir};
 
 /// Number of clients that write the keys and read them back.
 const CLIENTS: usize = 8;
 
 fn keys() -> usize {
-    amount(400_000, 2000)
+    scaled(400_000, 2000)
 }
 
 fn value(number: usize) -> String {
-    format!("value-{number:0width$}", width = amount(500, 1))
+    format!("value-{number:0width$}", width = scaled(500, 1))
 }
 
 fn run(arguments: &[&str], files: &[&Path]) -> Output {
-    Command::new(kontiki()).args(arguments).args(files).output().expect("it runs")
+    Command::new(kontiki()).args(arguments).args(files).output().expect("run the command")
 }
 
-fn succeeded(output: &Output) -> String {
+fn expect_success(output: &Output) -> String {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn refused(output: &Output, why: &str) {
+fn assert_fails(output: &Output, reason: &str) {
     let errors = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && errors.contains(why), "{errors}");
+    assert!(!output.status.success() && errors.contains(reason), "{errors}");
 }
 
 fn assert_private(path: &Path) {
     assert_eq!(path.metadata().expect("it exists").mode() & 0o077, 0, "{}", path.display());
 }
 
-/// Runs `one` for every key, spread over clients on all nodes.
-fn by_all(cluster: &Cluster, one: impl Fn(&mut Client, usize) + Sync) {
+/// Runs `action` for every key, spread over clients on all nodes.
+fn for_each_key(cluster: &Cluster, action: impl Fn(&mut Client, usize) + Sync) {
     thread::scope(|scope| {
         for first in 0..CLIENTS {
-            let (mut client, one) = (cluster.client(first % 3), &one);
+            let (mut client, action) = (cluster.client(first % 3), &action);
             scope.spawn(move || {
-                (first..keys()).step_by(CLIENTS).for_each(|number| one(&mut client, number));
+                (first..keys()).step_by(CLIENTS).for_each(|number| action(&mut client, number));
             });
         }
     });
 }
 
 /// Spawns a client that increments counters until stopped.
-fn writer(address: &str, stop: Arc<AtomicBool>) -> thread::JoinHandle<BTreeMap<String, u64>> {
+fn spawn_writer(address: &str, stop: Arc<AtomicBool>) -> thread::JoinHandle<BTreeMap<String, u64>> {
     let mut client = Client::new(address);
     thread::spawn(move || {
         let mut counts = BTreeMap::new();
@@ -72,31 +72,34 @@ fn writer(address: &str, stop: Arc<AtomicBool>) -> thread::JoinHandle<BTreeMap<S
 
 /// Checks that `recover-with-loss` recovers all acknowledged writes from two of the three
 /// directories, even after slot migrations.
-fn recovered(dir: &Path) {
-    let (left, data) = (dir.join("left.backup"), dir.join("data"));
+fn check_recovery(dir: &Path) {
+    let (salvaged, data) = (dir.join("left.backup"), dir.join("data"));
     let nodes = [data.join("node-1"), data.join("node-3")].map(|node| node.display().to_string());
     let recover = ["recover-with-loss", "--from", &nodes[0], "--from", &nodes[1]];
-    refused(&run(&recover, &[&left]), "--i-accept-that-acknowledged-writes-may-be-lost");
-    let known = "--i-accept-that-acknowledged-writes-may-be-lost";
-    let recover = [&recover[..], &[known]].concat();
-    let said = succeeded(&run(&recover, &[&left]));
-    assert!(!said.contains("no directory has them") && !said.contains("is skipped"), "{said}");
+    assert_fails(&run(&recover, &[&salvaged]), "--i-accept-that-acknowledged-writes-may-be-lost");
+    let confirmation = "--i-accept-that-acknowledged-writes-may-be-lost";
+    let recover = [&recover[..], &[confirmation]].concat();
+    let output = expect_success(&run(&recover, &[&salvaged]));
+    assert!(
+        !output.contains("no directory has them") && !output.contains("is skipped"),
+        "{output}"
+    );
     let keys = keys() + 4 + 50;
-    assert!(said.contains(&format!("\n{keys} keys, ")), "{said}");
-    assert_private(&left);
-    let checked = succeeded(&run(&["restore", "--check"], &[&left]));
+    assert!(output.contains(&format!("\n{keys} keys, ")), "{output}");
+    assert_private(&salvaged);
+    let checked = expect_success(&run(&["restore", "--check"], &[&salvaged]));
     assert!(checked.starts_with(&format!("sound: {keys} keys, ")), "{checked}");
     for node in &nodes {
-        succeeded(&run(&["verify"], &[Path::new(node)]));
+        expect_success(&run(&["verify"], &[Path::new(node)]));
     }
 }
 
 #[test]
-fn a_backup_under_load_has_what_was_acknowledged_before_and_is_restored_whole() {
-    let (_root, dir) = folder();
+fn backup_under_load_restores_acknowledged_writes() {
+    let (_root, dir) = restored_dir();
     let source = Cluster::up(&dir, 3);
     let mut client = source.client(0);
-    by_all(&source, |client, number| {
+    for_each_key(&source, |client, number| {
         client.text(&["SET", &format!("key:{number}"), &value(number)]);
     });
     client.text(&["SET", "large", &"x".repeat(3 << 20)]);
@@ -106,40 +109,40 @@ fn a_backup_under_load_has_what_was_acknowledged_before_and_is_restored_whole() 
         client.text(&["RPUSH", "list", &number.to_string()]);
     }
     let stop = Arc::new(AtomicBool::new(false));
-    let counting = writer(&source.nodes[1].resp, Arc::clone(&stop));
+    let incrementer = spawn_writer(&source.nodes[1].resp, Arc::clone(&stop));
     let backup = dir.join("store.backup");
     let address = source.nodes[2].grpc.clone();
     let moves = {
         let address = source.nodes[0].grpc.clone();
         thread::spawn(move || {
             let slots = ["cluster", "move", "--slots", "0-1023", "--to", "2", "--addr", &address];
-            succeeded(&run(&slots, &[]));
+            expect_success(&run(&slots, &[]));
         })
     };
     // Every key must appear exactly once, whatever the stage of the migration.
     let before: u64 = client.run(&["GET", "count:0"]).unwrap().map_or(0, |n| n.parse().unwrap());
-    let begun = Instant::now();
-    succeeded(&run(&["backup", "--addr", &address], &[&backup]));
-    figure("backup_seconds", begun.elapsed().as_secs_f64());
+    let start = Instant::now();
+    expect_success(&run(&["backup", "--addr", &address], &[&backup]));
+    figure("backup_seconds", start.elapsed().as_secs_f64());
     figure("backup_bytes", fs::metadata(&backup).expect("a file").len());
     moves.join().expect("the move ends");
     stop.store(true, Ordering::Relaxed);
-    let counts = counting.join().expect("no error at a client");
-    refused(&run(&["backup", "--addr", &address], &[&backup]), "exists");
+    let counts = incrementer.join().expect("no error at a client");
+    assert_fails(&run(&["backup", "--addr", &address], &[&backup]), "exists");
 
-    let checked = succeeded(&run(&["restore", "--check"], &[&backup]));
+    let checked = expect_success(&run(&["restore", "--check"], &[&backup]));
     assert!(checked.starts_with("sound: "), "{checked}");
     let not_empty = run(&["restore", "--addr", &address], &[&backup]);
-    refused(&not_empty, "keys already");
+    assert_fails(&not_empty, "keys already");
     drop(source);
-    recovered(&dir);
+    check_recovery(&dir);
 
     // Restore into a new local cluster's directory.
     let restored = dir.join("data2");
-    let folder = restored.display().to_string();
-    let begun = Instant::now();
-    succeeded(&run(&["restore", "--groups", "2", "--dir", &folder], &[&backup]));
-    figure("restore_seconds", begun.elapsed().as_secs_f64());
+    let restored_dir = restored.display().to_string();
+    let start = Instant::now();
+    expect_success(&run(&["restore", "--groups", "2", "--dir", &restored_dir], &[&backup]));
+    figure("restore_seconds", start.elapsed().as_secs_f64());
     let cluster = Cluster::up_in(&dir.join("data2"), &dir, 2);
     check(&cluster, before, &counts);
 
@@ -147,20 +150,20 @@ fn a_backup_under_load_has_what_was_acknowledged_before_and_is_restored_whole() 
     let mut client = cluster.client(1);
     client.text(&["FLUSHALL"]);
     let address = cluster.nodes[0].grpc.clone();
-    let begun = Instant::now();
-    succeeded(&run(&["restore", "--addr", &address], &[&backup]));
-    figure("restore_into_a_store_seconds", begun.elapsed().as_secs_f64());
+    let start = Instant::now();
+    expect_success(&run(&["restore", "--addr", &address], &[&backup]));
+    figure("restore_into_a_store_seconds", start.elapsed().as_secs_f64());
     check(&cluster, before, &counts);
 
-    let whole = fs::read(&backup).expect("the backup");
+    let intact = fs::read(&backup).expect("the backup");
     let altered = dir.join("altered.backup");
-    fs::write(&altered, &whole[..whole.len() - 30]).expect("a file");
+    fs::write(&altered, &intact[..intact.len() - 30]).expect("a file");
     client.text(&["FLUSHALL"]);
-    refused(&run(&["restore", "--addr", &address], &[&altered]), "truncated");
-    let mut bytes = whole.clone();
-    bytes[whole.len() / 2] ^= 4;
+    assert_fails(&run(&["restore", "--addr", &address], &[&altered]), "truncated");
+    let mut bytes = intact.clone();
+    bytes[intact.len() / 2] ^= 4;
     fs::write(&altered, &bytes).expect("a file");
-    refused(&run(&["restore", "--addr", &address], &[&altered]), "corrupt");
+    assert_fails(&run(&["restore", "--addr", &address], &[&altered]), "corrupt");
     assert_eq!(client.text(&["DBSIZE"]), "0", "something of a bad backup was written");
 }
 
@@ -170,15 +173,15 @@ fn same(text: &str) -> (String, String) {
 
 fn check(cluster: &Cluster, before: u64, counts: &BTreeMap<String, u64>) {
     let mut client = cluster.client(0);
-    by_all(cluster, |client, number| {
+    for_each_key(cluster, |client, number| {
         let key = format!("key:{number}");
         assert_eq!(client.text(&["GET", &key]), value(number), "{key}");
     });
     assert_eq!(client.text(&["STRLEN", "large"]), (3 << 20).to_string());
     assert_eq!(client.text(&["HGET", "hash", "f499"]), "v");
     assert_eq!((client.text(&["HLEN", "hash"]), client.text(&["LLEN", "list"])), same("500"));
-    let left: i64 = client.text(&["TTL", "goes"]).parse().expect("a number");
-    assert!((1..=7200).contains(&left), "{left} s left");
+    let ttl: i64 = client.text(&["TTL", "goes"]).parse().expect("a number");
+    assert!((1..=7200).contains(&ttl), "{ttl} s left");
     for (key, last) in counts {
         let count = client.run(&["GET", key]).unwrap().map_or(0, |n| n.parse::<u64>().unwrap());
         assert!(count <= *last, "{key}: {count} of {last}");
@@ -190,10 +193,10 @@ fn check(cluster: &Cluster, before: u64, counts: &BTreeMap<String, u64>) {
 }
 
 #[test]
-fn a_store_with_users_is_restored_into_and_keys_are_replaced_or_mirrored_on_request() {
+fn restore_replaces_or_mirrors_keys_and_users() {
     const STRING_BYTES_MAX: usize = 8 << 20;
-    let (_root, dir) = folder();
-    let store = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
+    let (_root, dir) = temp_dir();
+    let store = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
     let (address, backup) = (&store.nodes[0].grpc, dir.join("store.backup"));
     let restore =
         |flags: &[&str]| run(&[&["restore", "--addr", address], flags].concat(), &[&backup]);
@@ -208,7 +211,7 @@ fn a_store_with_users_is_restored_into_and_keys_are_replaced_or_mirrored_on_requ
     other.text(&["EXPIRE", "long", "7200"]);
     // Simulate an interrupted backup that left a file with the default mode.
     fs::write(dir.join("store.backup.partial"), "left").expect("a file");
-    succeeded(&run(&["backup", "--addr", address], &[&backup]));
+    expect_success(&run(&["backup", "--addr", address], &[&backup]));
     assert_private(&backup);
     ["log", "state"].iter().for_each(|name| assert_private(&dir.join("data/node-1").join(name)));
 
@@ -216,7 +219,7 @@ fn a_store_with_users_is_restored_into_and_keys_are_replaced_or_mirrored_on_requ
     client.text(&["FUNCTION", "LOAD", library]);
     client.text(&["ACL", "SETUSER", "app", "resetpass", ">new"]);
     client.text(&["FLUSHALL"]);
-    succeeded(&restore(&[]));
+    expect_success(&restore(&[]));
     assert_eq!(other.text(&["STRLEN", "long"]), STRING_BYTES_MAX.to_string());
     assert_eq!(other.text(&["GETRANGE", "long", "-3", "-1"]), "end");
     assert_ne!(other.text(&["TTL", "long"]), "-1");
@@ -227,18 +230,18 @@ fn a_store_with_users_is_restored_into_and_keys_are_replaced_or_mirrored_on_requ
     client.text(&["RPUSH", "key", "another type"]);
     client.text(&["SET", "later", "v"]);
     other.text(&["HSET", "key", "field", "v"]);
-    refused(&restore(&[]), "has 4 keys already");
-    succeeded(&restore(&["--replace"]));
+    assert_fails(&restore(&[]), "has 4 keys already");
+    expect_success(&restore(&["--replace"]));
     assert_eq!(client.text(&["MGET", "key", "later"]), "saved\nv");
-    assert!(succeeded(&restore(&["--mirror"])).starts_with("2 keys that did not come from"));
+    assert!(expect_success(&restore(&["--mirror"])).starts_with("2 keys that did not come from"));
     assert_eq!((client.text(&["DBSIZE"]), other.text(&["DBSIZE"])), ("1".into(), "1".into()));
     assert_eq!(client.text(&["FCALL", "f", "0"]), "1", "the backup has no functions");
 }
 
 #[test]
-fn a_stream_with_more_pending_entries_than_fit_a_log_entry_is_restored() {
-    let (_root, dir) = folder();
-    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+fn restores_stream_with_oversized_pending_list() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
     let mut client = cluster.client(0);
     for _ in 0..12 {
         let fill = "for _ = 1, 5000 do redis.call('XADD', KEYS[1], '*', 'n', 1) end return 1";
@@ -260,9 +263,9 @@ fn a_stream_with_more_pending_entries_than_fit_a_log_entry_is_restored() {
     assert!(before.0.iter().all(|pending| pending.starts_with("60000\n")), "{before:?}");
 
     let file = dir.join("backup");
-    succeeded(&run(&["backup", "--addr", &cluster.nodes[0].grpc], &[&file]));
+    expect_success(&run(&["backup", "--addr", &cluster.nodes[0].grpc], &[&file]));
     drop(cluster);
-    let cluster = Cluster::of_nodes(1, &dir.join("restored"), &dir, 1);
-    succeeded(&run(&["restore", "--addr", &cluster.nodes[0].grpc], &[&file]));
+    let cluster = Cluster::with_nodes(1, &dir.join("restored"), &dir, 1);
+    expect_success(&run(&["restore", "--addr", &cluster.nodes[0].grpc], &[&file]));
     assert_eq!(summary(&mut cluster.client(0)), before);
 }

@@ -6,12 +6,12 @@ use crate::support::kontiki;
 
 /// Simulates `kontiki … | head` after `head` has exited.
 #[test]
-fn a_command_whose_output_nobody_reads_ends_without_a_word() {
+fn exits_quietly_on_closed_stdout() {
     let mut command = Command::new(kontiki());
     command.args(["config", "--defaults"]).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("it starts");
+    let mut child = command.spawn().expect("spawn the process");
     drop(child.stdout.take());
-    let output = child.wait_with_output().expect("it ends");
+    let output = child.wait_with_output().expect("wait for the process");
     assert_eq!(String::from_utf8_lossy(&output.stderr), "");
     assert!(output.status.success());
 }

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use kontiki_testkit::skip::report_skip;
 
-use crate::support::{Client, Cluster, folder, until};
+use crate::support::{Client, Cluster, temp_dir, until};
 
 /// Small enough to fill quickly. The node reserves a sixteenth for deletions, which is enough for
 /// this test's deletions and the resulting state.
@@ -21,7 +21,7 @@ struct SmallDisk(PathBuf);
 impl SmallDisk {
     /// Mounts the file system, which requires root.
     fn mount(path: &Path) -> Option<Self> {
-        fs::create_dir(path).expect("a folder");
+        fs::create_dir(path).expect("a directory");
         let mut mount = Command::new("mount");
         let mounted = mount.args(["-t", "tmpfs", "-o", DISK, "tmpfs"]).arg(path).output();
         mounted.is_ok_and(|output| output.status.success()).then(|| Self(path.to_path_buf()))
@@ -61,14 +61,14 @@ fn fill(client: &mut Client) -> usize {
 }
 
 #[test]
-fn on_a_full_disk_deletions_and_a_start_succeed_and_writes_come_back() {
-    let (_root, dir) = folder();
+fn full_disk_allows_deletes_and_restart() {
+    let (_root, dir) = temp_dir();
     let Some(disk) = SmallDisk::mount(&dir.join("disk")) else {
         report_skip("a small disk can be mounted only by root");
         return;
     };
     let data = disk.0.join("data");
-    let cluster = Cluster::of_nodes(1, &data, &dir, 1);
+    let cluster = Cluster::with_nodes(1, &data, &dir, 1);
     let mut client = cluster.client(0);
     let values = fill(&mut client);
     assert!(values > 20, "full after {values} values");
@@ -77,11 +77,11 @@ fn on_a_full_disk_deletions_and_a_start_succeed_and_writes_come_back() {
         assert_eq!(deleted, if number < values { "1" } else { "0" });
     }
     // Simulate another program using up the remaining space.
-    let mut other = File::create(disk.0.join("other")).expect("a file");
-    while other.write_all(&[1; 1 << 12]).is_ok() {}
+    let mut filler = File::create(disk.0.join("other")).expect("a file");
+    while filler.write_all(&[1; 1 << 12]).is_ok() {}
     drop(client);
     cluster.kill_all();
-    let cluster = Cluster::of_nodes(1, &data, &dir, 1);
+    let cluster = Cluster::with_nodes(1, &data, &dir, 1);
     let mut client = cluster.client(0);
     assert_eq!(client.text(&["DBSIZE"]), values.saturating_sub(DELETIONS).to_string());
     client.text(&["FLUSHALL"]);

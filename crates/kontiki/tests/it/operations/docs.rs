@@ -20,16 +20,16 @@ use crate::support::kontiki;
 
 #[test]
 fn readme() {
-    follow("README.md");
+    run_page("README.md");
 }
 
 #[test]
 fn tutorial() {
-    follow("docs/tutorial.md");
+    run_page("docs/tutorial.md");
 }
 
 /// Runs every command of a page, in order.
-fn follow(page: &str) {
+fn run_page(page: &str) {
     if Command::new("redis-cli").arg("--version").stdout(Stdio::null()).status().is_err() {
         return skipped("redis-cli is not installed");
     }
@@ -39,11 +39,11 @@ fn follow(page: &str) {
     let examples = examples(&text);
     assert!(!examples.is_empty(), "{page} has no commands");
     for Example { command, output } in examples {
-        let said = reader.run(&command, &output);
-        let expected = reader.translated(&output);
+        let actual = reader.run(&command, &output);
+        let expected = reader.substitute(&output);
         assert!(
-            is_as_written(&said, &expected),
-            "{page} says that `{command}` prints\n{expected}\nbut it prints\n{said}"
+            output_matches(&actual, &expected),
+            "{page} says that `{command}` prints\n{expected}\nbut it prints\n{actual}"
         );
     }
 }
@@ -75,7 +75,7 @@ fn examples(text: &str) -> Vec<Example> {
 struct Reader {
     /// Declared first, so that it stops before its directory is removed.
     cluster: Option<LocalCluster>,
-    folder: TempDir,
+    dir: TempDir,
     /// The output of `kontiki up`, outside of the directory that the commands see.
     logs: TempDir,
     program: PathBuf,
@@ -87,18 +87,11 @@ struct Reader {
 
 impl Reader {
     fn new(root: &Path) -> Reader {
-        let folder = tempfile::tempdir().expect("a folder");
-        symlink(root.join("docs"), folder.path().join("docs")).expect("a link");
+        let dir = tempfile::tempdir().expect("a directory");
+        symlink(root.join("docs"), dir.path().join("docs")).expect("a link");
         let program = kontiki();
-        let logs = tempfile::tempdir().expect("a folder");
-        Reader {
-            cluster: None,
-            folder,
-            logs,
-            program,
-            numbers: BTreeMap::new(),
-            pid: String::new(),
-        }
+        let logs = tempfile::tempdir().expect("a directory");
+        Reader { cluster: None, dir, logs, program, numbers: BTreeMap::new(), pid: String::new() }
     }
 
     /// Runs a command, and returns its stdout and stderr.
@@ -109,18 +102,18 @@ impl Reader {
         if let Some(arguments) = command.strip_prefix("kontiki up") {
             return self.up(arguments, expected);
         }
-        let command = self.translated(&command).replace("PID", &self.pid);
-        let own = self.program.parent().expect("a folder").display();
-        let path = format!("{own}:{}", std::env::var("PATH").unwrap_or_default());
+        let command = self.substitute(&command).replace("PID", &self.pid);
+        let binary_dir = self.program.parent().expect("a directory").display();
+        let path = format!("{binary_dir}:{}", std::env::var("PATH").unwrap_or_default());
         let mut shell = Command::new("sh");
-        shell.args(["-c", &format!("exec 2>&1; {command}")]).current_dir(self.folder.path());
+        shell.args(["-c", &format!("exec 2>&1; {command}")]).current_dir(self.dir.path());
         // FAKETTY makes redis-cli format its output as on a terminal.
         shell.env("PATH", path).env("FAKETTY", "1").stdin(Stdio::null());
-        shell.env("KONTIKI_ADDR", self.translated("127.0.0.1:7101"));
+        shell.env("KONTIKI_ADDR", self.substitute("127.0.0.1:7101"));
         let output = shell.output().expect("a shell");
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        assert!(output.status.success(), "`{command}` fails:\n{said}");
-        said
+        let actual = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert!(output.status.success(), "`{command}` fails:\n{actual}");
+        actual
     }
 
     /// Stops any running cluster, starts a new one, and records its ports.
@@ -128,22 +121,22 @@ impl Reader {
         self.cluster = None;
         let mut command = Command::new(&self.program);
         command.arg("up").args(arguments.split_whitespace()).args(["--base-port", "0"]);
-        command.current_dir(self.folder.path());
+        command.current_dir(self.dir.path());
         // SIGINT simulates Ctrl-C.
         let up = Process::start(command, &self.logs.path().join("up")).with_drop_signal("INT");
-        let said = self.cluster.insert(LocalCluster::launch(up)).up.stdout();
-        for (written, real) in expected.lines().zip(said.lines()) {
-            let pairs = numbers(written).into_iter().zip(numbers(real));
-            self.numbers.extend(pairs.filter(|(written, _)| written.len() > 3));
+        let actual = self.cluster.insert(LocalCluster::launch(up)).up.stdout();
+        for (documented, real) in expected.lines().zip(actual.lines()) {
+            let pairs = numbers(documented).into_iter().zip(numbers(real));
+            self.numbers.extend(pairs.filter(|(documented, _)| documented.len() > 3));
             if let Some(pid) = real.split_whitespace().skip_while(|word| *word != "pid").nth(1) {
                 pid.clone_into(&mut self.pid);
             }
         }
-        said
+        actual
     }
 
     /// Substitutes the actual ports and PIDs into text from the page.
-    fn translated(&self, text: &str) -> String {
+    fn substitute(&self, text: &str) -> String {
         let mut out = String::new();
         let mut rest = text;
         while let Some(at) = rest.find(|c: char| c.is_ascii_digit()) {
@@ -163,54 +156,54 @@ fn numbers(text: &str) -> Vec<String> {
 }
 
 /// Returns whether the actual output matches the documented one, ignoring repeated spaces.
-fn is_as_written(said: &str, written: &str) -> bool {
+fn output_matches(actual: &str, documented: &str) -> bool {
     let lines = |text: &str| -> Vec<String> {
         let lines = text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
         lines.filter(|line| !line.is_empty()).collect()
     };
-    lines_match(&lines(said), &lines(written))
+    lines_match(&lines(actual), &lines(documented))
 }
 
-fn lines_match(said: &[String], written: &[String]) -> bool {
-    match written.split_first() {
-        None => said.is_empty(),
+fn lines_match(actual: &[String], documented: &[String]) -> bool {
+    match documented.split_first() {
+        None => actual.is_empty(),
         Some((first, rest)) if first == "..." => {
-            (0..=said.len()).any(|skipped| lines_match(&said[skipped..], rest))
+            (0..=actual.len()).any(|skipped| lines_match(&actual[skipped..], rest))
         }
-        Some((first, rest)) => said
+        Some((first, rest)) => actual
             .split_first()
             .is_some_and(|(line, others)| line_matches(line, first) && lines_match(others, rest)),
     }
 }
 
 /// Matches one line against a pattern in which `...` is a wildcard.
-fn line_matches(said: &str, written: &str) -> bool {
-    let mut parts = written.split("...");
-    let Some(mut said) = parts.next().and_then(|first| said.strip_prefix(first)) else {
+fn line_matches(actual: &str, documented: &str) -> bool {
+    let mut parts = documented.split("...");
+    let Some(mut actual) = parts.next().and_then(|first| actual.strip_prefix(first)) else {
         return false;
     };
     let mut parts = parts.peekable();
     if parts.peek().is_none() {
-        return said.is_empty();
+        return actual.is_empty();
     }
     while let Some(part) = parts.next() {
         if parts.peek().is_none() {
-            return said.ends_with(part);
+            return actual.ends_with(part);
         }
-        let Some((_, after)) = said.split_once(part) else { return false };
-        said = after;
+        let Some((_, after)) = actual.split_once(part) else { return false };
+        actual = after;
     }
     true
 }
 
 #[test]
-fn dots_stand_for_any_text() {
-    assert!(is_as_written(
+fn ellipsis_matches_any_text() {
+    assert!(output_matches(
         "node 1  pid 77 resp x:7001\nready\n",
         "node 1 pid ... resp ...:7001\nready"
     ));
-    assert!(is_as_written("a\nb\nc\n", "a\n...\nc"));
-    assert!(is_as_written("a\n", "...\na\n..."));
-    assert!(!is_as_written("a\nb\n", "a"));
-    assert!(!is_as_written("node 2", "node 1 ..."));
+    assert!(output_matches("a\nb\nc\n", "a\n...\nc"));
+    assert!(output_matches("a\n", "...\na\n..."));
+    assert!(!output_matches("a\nb\n", "a"));
+    assert!(!output_matches("node 2", "node 1 ..."));
 }

@@ -16,7 +16,7 @@ use std::process::{Command, Stdio};
 use kontiki_testkit::process::{Process, tail};
 use kontiki_testkit::skip::skipped;
 
-use crate::support::{Client, figure, folder, is_full, kontiki, until};
+use crate::support::{Client, figure, is_full, kontiki, temp_dir, until};
 
 const CALLS: [(&str, i32); 9] = [
     ("open", 1),
@@ -33,27 +33,27 @@ const ERRORS: [(&str, i32); 6] =
     [("EMFILE", 24), ("EACCES", 13), ("ENOMEM", 12), ("EIO", 5), ("ENOSPC", 28), ("EDQUOT", 122)];
 const RENAME: i32 = 5;
 /// The cases of the small form: errors that could be mistaken for corruption, and full disks.
-const SMALL: [(&str, &str, When); 8] = [
-    ("open", "EMFILE", When::Opening),
-    ("open", "EACCES", When::Serving),
-    ("read", "EIO", When::Opening),
-    ("write", "ENOSPC", When::Serving),
-    ("sync", "EDQUOT", When::Serving),
-    ("rename", "ENOMEM", When::Serving),
-    ("unlink", "EACCES", When::Starting),
-    ("list", "EMFILE", When::Opening),
+const SMALL: [(&str, &str, Phase); 8] = [
+    ("open", "EMFILE", Phase::Opening),
+    ("open", "EACCES", Phase::Serving),
+    ("read", "EIO", Phase::Opening),
+    ("write", "ENOSPC", Phase::Serving),
+    ("sync", "EDQUOT", Phase::Serving),
+    ("rename", "ENOMEM", Phase::Serving),
+    ("unlink", "EACCES", Phase::Starting),
+    ("list", "EMFILE", Phase::Opening),
 ];
 /// Value size. A few runs of the node then flush tables, which lets it truncate the log.
-const VALUE: usize = 100_000;
+const VALUE_BYTES: usize = 100_000;
 
 /// The control file of the injection library; see `file_errors.c`.
-struct Plan(File);
+struct FaultPlan(File);
 
-impl Plan {
+impl FaultPlan {
     fn new(path: &Path) -> Self {
         let file = File::options().create(true).truncate(true).read(true).write(true).open(path);
         let file = file.expect("a file");
-        file.set_len(4096).expect("room");
+        file.set_len(4096).expect("write the file");
         Self(file)
     }
 
@@ -61,13 +61,13 @@ impl Plan {
     fn fail(&self, call: i32, error: i32, part: &str, skip: i32, count: i32) {
         let numbers = [error, skip, count, 0];
         let bytes: Vec<u8> = numbers.iter().flat_map(|number| number.to_ne_bytes()).collect();
-        self.0.write_all_at(&bytes, 4).expect("room");
-        self.0.write_all_at(format!("{part}\0").as_bytes(), 20).expect("room");
-        self.0.write_all_at(&call.to_ne_bytes(), 0).expect("room");
+        self.0.write_all_at(&bytes, 4).expect("write the file");
+        self.0.write_all_at(format!("{part}\0").as_bytes(), 20).expect("write the file");
+        self.0.write_all_at(&call.to_ne_bytes(), 0).expect("write the file");
     }
 
-    fn end(&self) {
-        self.0.write_all_at(&[0; 4], 0).expect("room");
+    fn clear(&self) {
+        self.0.write_all_at(&[0; 4], 0).expect("write the file");
     }
 
     /// Returns the number of calls that have failed.
@@ -78,23 +78,23 @@ impl Plan {
     }
 }
 
-struct Tried {
+struct Harness {
     dir: PathBuf,
     library: PathBuf,
-    plan: Plan,
-    known: Known,
+    plan: FaultPlan,
+    history: Writes,
 }
 
 /// The writes so far.
 #[derive(Default)]
-struct Known {
+struct Writes {
     acknowledged: Vec<String>,
     next: usize,
 }
 
 /// The phase in which calls fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum When {
+enum Phase {
     /// While startup opens the state.
     Opening,
     /// Elsewhere during startup.
@@ -126,16 +126,16 @@ impl Tracer {
         let mut tracer = Self { strace, out };
         until("the tracer", || {
             let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
-            let is_there = !status.contains("TracerPid:\t0\n");
-            let has_ended = !tracer.strace.is_running();
-            (is_there || has_ended).then_some(())
+            let is_attached = !status.contains("TracerPid:\t0\n");
+            let has_exited = !tracer.strace.is_running();
+            (is_attached || has_exited).then_some(())
         });
         Some(tracer)
     }
 
     fn hits(&self) -> i32 {
-        let said = fs::read_to_string(&self.out).unwrap_or_default();
-        i32::try_from(said.matches("(INJECTED)").count()).expect("few")
+        let trace = fs::read_to_string(&self.out).unwrap_or_default();
+        i32::try_from(trace.matches("(INJECTED)").count()).expect("few")
     }
 }
 
@@ -144,7 +144,7 @@ struct Node {
     address: Option<String>,
 }
 
-impl Tried {
+impl Harness {
     fn data(&self) -> PathBuf {
         self.dir.join("node")
     }
@@ -164,7 +164,7 @@ impl Tried {
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(log.expect("a log"));
-        let mut process = Process::spawn(&mut command).expect("it starts");
+        let mut process = Process::spawn(&mut command).expect("spawn the process");
         let mut line = String::new();
         let out = process.child_mut().stdout.take().expect("a pipe");
         BufReader::new(out).read_line(&mut line).expect("text");
@@ -173,7 +173,7 @@ impl Tried {
     }
 
     /// Starts a node that must come up, and returns it with a client.
-    fn serving(&self) -> (Node, Client) {
+    fn start_serving(&self) -> (Node, Client) {
         let node = self.start();
         let address = node.address.as_ref();
         let address = address.unwrap_or_else(|| panic!("it does not start:\n{}", self.log()));
@@ -183,32 +183,36 @@ impl Tried {
     }
 
     /// Checks that all acknowledged writes are present, and that no state was discarded.
-    fn check(&self, client: &mut Client, what: &str) {
-        for key in &self.known.acknowledged {
+    fn check(&self, client: &mut Client, context: &str) {
+        for key in &self.history.acknowledged {
             let found = client.run(&["STRLEN", key]);
-            let expected = (key.len() + 1 + VALUE).to_string();
-            assert_eq!(found, Ok(Some(expected)), "{what}: {key} is lost\n{}", self.log());
+            let expected = (key.len() + 1 + VALUE_BYTES).to_string();
+            assert_eq!(found, Ok(Some(expected)), "{context}: {key} is lost\n{}", self.log());
         }
-        assert_eq!(self.aside(), Vec::<String>::new(), "{what}\n{}", self.log());
+        assert_eq!(self.quarantined(), Vec::<String>::new(), "{context}\n{}", self.log());
     }
 
     /// Runs the node once with injected errors. Returns the number of failed calls, and whether the
     /// node survived.
-    fn life(&mut self, (call, error, errno): (i32, &str, i32), when: When) -> (i32, bool) {
+    fn run_with_errors(
+        &mut self,
+        (call, error, errno): (i32, &str, i32),
+        phase: Phase,
+    ) -> (i32, bool) {
         // Some errors are transient, and others persistent.
         let count = if errno % 2 == 0 { 2 } else { 1 << 20 };
         let mut tracer = None;
-        let node = match when {
-            When::Opening => {
+        let node = match phase {
+            Phase::Opening => {
                 self.plan.fail(call, errno, "/state/g", 2, count);
                 self.start()
             }
-            When::Starting => {
+            Phase::Starting => {
                 self.plan.fail(call, errno, "/node/", errno % 7 * 5, count);
                 self.start()
             }
-            When::Serving => {
-                let (node, _) = self.serving();
+            Phase::Serving => {
+                let (node, _) = self.start_serving();
                 self.plan.fail(call, errno, "/state/g", 0, count);
                 if call == RENAME {
                     tracer = Tracer::new(node.process.id(), error, self.dir.join("renames"));
@@ -218,38 +222,38 @@ impl Tried {
         };
         let hits = || self.plan.hits() + tracer.as_ref().map_or(0, Tracer::hits);
         // Write enough to trigger a flush.
-        let mut lived = false;
+        let mut survived = false;
         if let Some(address) = node.address.as_ref()
             && let Some(mut client) = Client::try_new(address)
         {
-            lived = true;
+            survived = true;
             for round in 0..8 {
                 let is_enough = round > 1 && hits() > 0;
-                if is_enough || !lived {
+                if is_enough || !survived {
                     break;
                 }
-                lived = use_it(&mut self.known, &mut client, 6);
+                survived = run_workload(&mut self.history, &mut client, 6);
             }
         }
         let hits = hits();
-        self.plan.end();
-        (hits, lived)
+        self.plan.clear();
+        (hits, survived)
     }
 
     /// Returns the state's table files, including quarantined ones.
     fn tables(&self) -> Vec<PathBuf> {
-        let folder = |path: &Path| fs::read_dir(path).expect("a folder").flatten();
-        let states = folder(&self.data().join("state")).map(|state| state.path());
+        let list_dir = |path: &Path| fs::read_dir(path).expect("a directory").flatten();
+        let states = list_dir(&self.data().join("state")).map(|state| state.path());
         let tables = states.filter(|path| path.is_dir()).map(|state| state.join("tables"));
         let mut files: Vec<PathBuf> = tables
-            .flat_map(|tables| folder(&tables).collect::<Vec<_>>())
+            .flat_map(|tables| list_dir(&tables).collect::<Vec<_>>())
             .map(|it| it.path())
             .collect();
         files.sort();
         files
     }
 
-    fn aside(&self) -> Vec<String> {
+    fn quarantined(&self) -> Vec<String> {
         let names = fs::read_dir(self.data().join("state")).expect("the states");
         let names =
             names.map(|name| name.expect("a name").file_name().into_string().expect("text"));
@@ -262,23 +266,23 @@ impl Tried {
 }
 
 /// Issues writes and reads. Returns whether the node survived.
-fn use_it(known: &mut Known, client: &mut Client, writes: usize) -> bool {
-    let value = "v".repeat(VALUE);
+fn run_workload(history: &mut Writes, client: &mut Client, writes: usize) -> bool {
+    let value = "v".repeat(VALUE_BYTES);
     for _ in 0..writes {
-        known.next += 1;
-        let key = format!("key-{}", known.next);
+        history.next += 1;
+        let key = format!("key-{}", history.next);
         match client.try_run(&["SET", &key, &format!("{key} {value}")]) {
-            Ok(Ok(_)) => known.acknowledged.push(key),
+            Ok(Ok(_)) => history.acknowledged.push(key),
             // The write was not acknowledged.
             Ok(Err(_)) => {}
             Err(_) => return false,
         }
-        let other = known.next * 7919 % known.acknowledged.len().max(1);
-        let Some(other) = known.acknowledged.get(other) else { continue };
+        let other = history.next * 7919 % history.acknowledged.len().max(1);
+        let Some(other) = history.acknowledged.get(other) else { continue };
         match client.try_run(&["GET", other]) {
             Ok(Ok(found)) => {
                 let found = found.unwrap_or_default();
-                assert!(found.starts_with(&format!("{other} ")), "{other} has another value");
+                assert!(found.starts_with(&format!("{other} ")), "{other} has a wrong value");
             }
             Ok(Err(_)) => {}
             Err(_) => return false,
@@ -290,7 +294,7 @@ fn use_it(known: &mut Known, client: &mut Client, writes: usize) -> bool {
 /// Builds the injection library. Returns `None` without a C compiler.
 fn library(dir: &Path) -> Option<PathBuf> {
     let (source, library) = (dir.join("file_errors.c"), dir.join("file_errors.so"));
-    fs::write(&source, include_str!("file_errors.c")).expect("room");
+    fs::write(&source, include_str!("file_errors.c")).expect("write the file");
     let built = Command::new("cc")
         .args(["-shared", "-fPIC", "-O1", "-o"])
         .args([&library, &source])
@@ -302,73 +306,75 @@ fn library(dir: &Path) -> Option<PathBuf> {
 }
 
 #[test]
-fn calls_on_files_that_fail_lose_nothing() {
-    let (_root, dir) = folder();
+fn io_errors_lose_no_data() {
+    let (_root, dir) = temp_dir();
     let Some(library) = library(&dir) else {
         return skipped("cc cannot build the fault injection library");
     };
-    let plan = Plan::new(&dir.join("plan"));
-    let mut tried = Tried { dir, library, plan, known: Known::default() };
-    let (node, mut client) = tried.serving();
-    assert!(use_it(&mut tried.known, &mut client, 60), "{}", tried.log());
+    let plan = FaultPlan::new(&dir.join("plan"));
+    let mut harness = Harness { dir, library, plan, history: Writes::default() };
+    let (node, mut client) = harness.start_serving();
+    assert!(run_workload(&mut harness.history, &mut client, 60), "{}", harness.log());
     // From here on, the state cannot be rebuilt from the log.
-    let first = tried.data().join("log").join(format!("segment-{:016x}.log", 1));
-    until("the end of the first segment", || (!first.exists()).then_some(()));
+    let first = harness.data().join("log").join(format!("segment-{:016x}.log", 1));
+    until("the first segment to be deleted", || (!first.exists()).then_some(()));
     drop((node, client));
 
-    let (mut hits, mut ends) = (0, 0);
+    let (mut hits, mut exits) = (0, 0);
     for (call, code) in CALLS {
         for (error, errno) in ERRORS {
-            for when in [When::Opening, When::Starting, When::Serving] {
-                if !is_full() && !SMALL.contains(&(call, error, when)) {
+            for phase in [Phase::Opening, Phase::Starting, Phase::Serving] {
+                if !is_full() && !SMALL.contains(&(call, error, phase)) {
                     continue;
                 }
-                let (failed, lived) = tried.life((code, error, errno), when);
-                println!("{call} {error} {when:?}: {failed} times, lived: {lived}");
-                (hits, ends) = (hits + failed, ends + usize::from(!lived));
-                let (_node, mut client) = tried.serving();
-                tried.check(&mut client, &format!("{call} {error} {when:?}"));
+                let (failed, survived) = harness.run_with_errors((code, error, errno), phase);
+                println!("{call} {error} {phase:?}: {failed} times, survived: {survived}");
+                (hits, exits) = (hits + failed, exits + usize::from(!survived));
+                let (_node, mut client) = harness.start_serving();
+                harness.check(&mut client, &format!("{call} {error} {phase:?}"));
             }
         }
     }
     assert!(hits > 0, "no call has failed");
     figure("file-errors-calls", hits);
-    figure("file-errors-ends", ends);
+    figure("file-errors-ends", exits);
 
     // A flipped byte is real corruption, proven by the checksum. Corrupt all tables, since a killed
     // node may leave an orphan that is never read.
-    let is_long = |table: &PathBuf| fs::metadata(table).is_ok_and(|about| about.len() > CHANGED);
-    let changed: Vec<PathBuf> = tried.tables().into_iter().filter(is_long).collect();
-    changed.iter().for_each(|table| change_a_byte(table));
+    let is_long =
+        |table: &PathBuf| fs::metadata(table).is_ok_and(|metadata| metadata.len() > CORRUPT_OFFSET);
+    let corrupted_tables: Vec<PathBuf> = harness.tables().into_iter().filter(is_long).collect();
+    corrupted_tables.iter().for_each(|table| flip_byte(table));
     {
-        let node = tried.start();
+        let node = harness.start();
         let mut client = node.address.as_ref().map(|address| Client::new(address));
-        until("the end of a state that is damaged", || {
-            for key in &tried.known.acknowledged {
-                let answer = client.as_mut().map(|client| client.try_run(&["GET", key]));
-                if !matches!(answer, Some(Ok(Ok(_)))) {
+        until("the corrupt state to be quarantined", || {
+            for key in &harness.history.acknowledged {
+                let reply = client.as_mut().map(|client| client.try_run(&["GET", key]));
+                if !matches!(reply, Some(Ok(Ok(_)))) {
                     client = None;
                     break;
                 }
             }
-            (tried.aside().len() == 1).then_some(())
+            (harness.quarantined().len() == 1).then_some(())
         });
     }
     // Undo the corruption. The node must then recover its state.
-    let was_changed =
-        |table: &&PathBuf| changed.iter().any(|one| one.file_name() == table.file_name());
-    tried.tables().iter().filter(was_changed).for_each(|table| change_a_byte(table));
-    let (_node, mut client) = tried.serving();
-    tried.check(&mut client, "a state comes back");
+    let was_changed = |table: &&PathBuf| {
+        corrupted_tables.iter().any(|corrupted| corrupted.file_name() == table.file_name())
+    };
+    harness.tables().iter().filter(was_changed).for_each(|table| flip_byte(table));
+    let (_node, mut client) = harness.start_serving();
+    harness.check(&mut client, "restored state");
 }
 
 /// Offset of the corrupted byte in a table.
-const CHANGED: u64 = 100;
+const CORRUPT_OFFSET: u64 = 100;
 
 /// Flips a byte of a table. A second call restores it.
-fn change_a_byte(table: &Path) {
+fn flip_byte(table: &Path) {
     let file = File::options().read(true).write(true).open(table).expect("a table");
     let mut byte = [0];
-    file.read_exact_at(&mut byte, CHANGED).expect("a byte");
-    file.write_all_at(&[byte[0] ^ 1], CHANGED).expect("a byte");
+    file.read_exact_at(&mut byte, CORRUPT_OFFSET).expect("a byte");
+    file.write_all_at(&[byte[0] ^ 1], CORRUPT_OFFSET).expect("a byte");
 }

@@ -13,28 +13,28 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use crate::support::{Client, Cluster, Release, folder, golden, kontiki, until};
+use crate::support::{Client, Cluster, Release, golden, kontiki, temp_dir, until};
 
 /// The segment size recorded in the segment headers (docs/formats/log.md).
-const SEGMENT: u64 = 64 << 20;
+const SEGMENT_BYTES: u64 = 64 << 20;
 /// 1 January 2100.
-const FAR: &str = "4102444800000";
+const YEAR_2100_MS: &str = "4102444800000";
 
 fn is_segment(file: &Path) -> bool {
     file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("segment-"))
 }
 
-/// Copies a directory recursively, and calls `then` on each copied file.
-fn copy(from: &Path, to: &Path, then: &impl Fn(&Path)) {
-    fs::create_dir_all(to).expect("a folder");
-    for entry in fs::read_dir(from).expect("a folder") {
+/// Copies a directory recursively, and calls `on_file` on each copied file.
+fn copy(from: &Path, to: &Path, on_file: &impl Fn(&Path)) {
+    fs::create_dir_all(to).expect("a directory");
+    for entry in fs::read_dir(from).expect("a directory") {
         let path = entry.expect("an entry").path();
         let to = to.join(path.file_name().expect("a name"));
         if path.is_dir() {
-            copy(&path, &to, then);
+            copy(&path, &to, on_file);
         } else {
             fs::copy(&path, &to).expect("a file");
-            then(&to);
+            on_file(&to);
         }
     }
 }
@@ -52,23 +52,23 @@ fn rewriter(release: Release) -> Option<PathBuf> {
 }
 
 fn rewrite_version_1(program: &Path) {
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let data = dir.join("data");
-    let first = Cluster::by(Command::new(program), 1, &data, &dir, 2);
+    let first = Cluster::with_program(Command::new(program), 1, &data, &dir, 2);
     write(&mut first.client(0), 0..100);
     drop(first);
-    let second = Cluster::by(Command::new(program), 1, &data, &dir, 2);
+    let second = Cluster::with_program(Command::new(program), 1, &data, &dir, 2);
     second.cluster(0, &["move", "--slots", "0-1023", "--to", "2"]);
     let mut client = second.client(0);
     write(&mut client, 100..120);
-    client.text(&["SET", "goes", "in 2100", "PXAT", FAR]);
+    client.text(&["SET", "goes", "in 2100", "PXAT", YEAR_2100_MS]);
     client.text(&["DEL", "key:7"]);
     second.kill_all();
-    keep(&data, "version-1");
+    save_golden(&data, "version-1");
 }
 
 /// Saves a cluster's directory as golden files, trimming the trailing zeros of its segments.
-fn keep(data: &Path, name: &str) {
+fn save_golden(data: &Path, name: &str) {
     let _ = fs::remove_dir_all(golden(name));
     copy(data, &golden(name), &|file| {
         if is_segment(file) {
@@ -87,28 +87,28 @@ fn open(name: &str, dir: &Path) -> Cluster {
     copy(&golden(name), &data, &|file| {
         if is_segment(file) {
             let file = File::options().write(true).open(file).expect("a segment");
-            file.set_len(SEGMENT).expect("space");
+            file.set_len(SEGMENT_BYTES).expect("space");
         }
     });
     let verify = Command::new(kontiki()).arg("verify").arg(data.join("node-1")).output();
-    let verify = verify.expect("it runs");
+    let verify = verify.expect("run the command");
     assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stdout));
-    Cluster::of_nodes(1, &data, dir, 2)
+    Cluster::with_nodes(1, &data, dir, 2)
 }
 
 #[test]
-fn a_store_of_version_1_is_opened_and_has_everything() {
+fn opens_version_1_directory() {
     if let Some(program) = rewriter(Release::First) {
         rewrite_version_1(&program);
     }
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let store = open("version-1", &dir);
     let mut client = store.client(0);
     for number in (0..120).filter(|number| *number != 7) {
         assert_eq!(client.text(&["GET", &format!("key:{number}")]), format!("value {number}"));
     }
     assert_eq!(client.run(&["GET", "key:7"]), Ok(None));
-    assert_eq!(client.text(&["PEXPIRETIME", "goes"]), FAR);
+    assert_eq!(client.text(&["PEXPIRETIME", "goes"]), YEAR_2100_MS);
     assert_eq!(client.text(&["DBSIZE"]), "121");
     assert_eq!(client.text(&["INCR", "count"]), "121");
     let slots = store.cluster(0, &["slots"]);
@@ -155,7 +155,7 @@ const LIBRARY: &str = "#!lua name=golden\n\
 const EXPECTED: [(&str, &str); 22] = [
     ("DBSIZE", "15"),
     ("GET text", "hello"),
-    ("PEXPIRETIME goes", FAR),
+    ("PEXPIRETIME goes", YEAR_2100_MS),
     ("LRANGE list 0 -1", "a\nb\nc"),
     ("SMEMBERS set", "7"),
     ("ZRANGE sorted 0 -1 WITHSCORES", "b\n-2\na\n1.5"),
@@ -182,15 +182,15 @@ fn line(client: &mut Client, line: &str) -> String {
     reply.unwrap_or_else(|error| panic!("{line}: {error}")).unwrap_or_default()
 }
 
-fn succeeds(command: &mut Command) {
-    let output = command.output().expect("it runs");
+fn assert_succeeds(command: &mut Command) {
+    let output = command.output().expect("run the command");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 fn rewrite_version_2(program: &Path) {
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let data = dir.join("data");
-    let first = Cluster::by(Command::new(program), 1, &data, &dir, 2);
+    let first = Cluster::with_program(Command::new(program), 1, &data, &dir, 2);
     let mut client = first.client(0);
     BEFORE_RESTART.iter().for_each(|write| drop(line(&mut client, write)));
     client.text(&["EVAL", LARGE, "0"]);
@@ -204,15 +204,15 @@ fn rewrite_version_2(program: &Path) {
         (groups.filter(|group| group.path().join("current").exists()).count() >= 2).then_some(())
     });
     drop(first);
-    let second = Cluster::by(Command::new(program), 1, &data, &dir, 2);
+    let second = Cluster::with_program(Command::new(program), 1, &data, &dir, 2);
     second.cluster(0, &["move", "--slots", "0-1023", "--to", "2"]);
     let mut client = second.client(0);
     AFTER_RESTART.iter().for_each(|write| drop(line(&mut client, write)));
     let backup = ["backup", "--force", "--addr", &second.nodes[0].grpc];
-    succeeds(Command::new(program).args(backup).arg(golden("version-2.backup")));
+    assert_succeeds(Command::new(program).args(backup).arg(golden("version-2.backup")));
     check_version_2(&second);
     second.kill_all();
-    keep(&data, "version-2");
+    save_golden(&data, "version-2");
 }
 
 fn check_version_2(store: &Cluster) {
@@ -221,24 +221,26 @@ fn check_version_2(store: &Cluster) {
     for (read, expected) in EXPECTED {
         assert_eq!(line(&mut client, read), expected, "{read}");
     }
-    let refusal = client.run(&["GET", "text"]).expect_err("not a key of the user");
-    assert!(refusal.starts_with("NOPERM"), "{refusal}");
+    let error = client.run(&["GET", "text"]).expect_err("not a key of the user");
+    assert!(error.starts_with("NOPERM"), "{error}");
 }
 
 /// Restores a backup into a new store with a different number of groups.
 fn check_restored(backup: &Path) {
-    let (_root, dir) = folder();
-    let store = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
-    succeeds(Command::new(kontiki()).args(["restore", "--addr", &store.nodes[0].grpc]).arg(backup));
+    let (_root, dir) = temp_dir();
+    let store = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
+    assert_succeeds(
+        Command::new(kontiki()).args(["restore", "--addr", &store.nodes[0].grpc]).arg(backup),
+    );
     check_version_2(&store);
 }
 
 #[test]
-fn a_store_and_a_backup_of_version_2_have_everything() {
+fn opens_version_2_directory_and_backup() {
     if let Some(program) = rewriter(Release::Second) {
         rewrite_version_2(&program);
     }
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let store = open("version-2", &dir);
     check_version_2(&store);
     let slots = store.cluster(0, &["slots"]);
@@ -251,6 +253,8 @@ fn a_store_and_a_backup_of_version_2_have_everything() {
 
     // A new backup of the old store must also keep the overlong key, the users and the functions.
     let backup = dir.join("store.backup");
-    succeeds(Command::new(kontiki()).args(["backup", "--addr", &store.nodes[0].grpc]).arg(&backup));
+    assert_succeeds(
+        Command::new(kontiki()).args(["backup", "--addr", &store.nodes[0].grpc]).arg(&backup),
+    );
     check_restored(&backup);
 }

@@ -13,31 +13,31 @@ use kontiki_testkit::process::Process;
 use kontiki_testkit::skip::skipped;
 use tempfile::TempDir;
 
-use crate::support::{LIMIT, is_full, kontiki, until};
+use crate::support::{TIMEOUT, is_full, kontiki, until};
 
 /// Returns the page's code blocks in the given language, in order.
 fn blocks(kind: &str) -> Vec<String> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/security.md");
     let page = fs::read_to_string(path).expect("the page");
-    let begin = format!("```{kind}\n");
-    page.split(&begin)
+    let prefix = format!("```{kind}\n");
+    page.split(&prefix)
         .skip(1)
         .filter_map(|rest| rest.split("```").next())
         .map(str::to_owned)
         .collect()
 }
 
-fn succeeds(command: &mut Command) -> String {
-    let Output { status, stdout, stderr } = command.output().expect("it runs");
+fn expect_success(command: &mut Command) -> String {
+    let Output { status, stdout, stderr } = command.output().expect("run the command");
     let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
     assert!(status.success(), "{command:?}: {out}{err}");
     out.into_owned()
 }
 
-fn shell(script: &str, folder: &Path, host: &Host) {
+fn shell(script: &str, dir: &Path, host: &Host) {
     let mut command = Command::new("sh");
-    command.args(["-ec", script]).current_dir(folder);
-    succeeds(command.env("NODE", host.name()).env("ADDRESS", &host.address));
+    command.args(["-ec", script]).current_dir(dir);
+    expect_success(command.env("NODE", host.name()).env("ADDRESS", &host.address));
 }
 
 struct Host {
@@ -45,7 +45,7 @@ struct Host {
     address: String,
     /// The name of its network namespace, in the full form.
     network: Option<String>,
-    folder: PathBuf,
+    dir: PathBuf,
     node: Option<Process>,
 }
 
@@ -67,20 +67,20 @@ impl Host {
     }
 
     fn file(&self) -> PathBuf {
-        self.folder.join("kontiki.toml")
+        self.dir.join("kontiki.toml")
     }
 
     /// Runs a CLI command on this host, configured only by the node's configuration file.
     fn kontiki(&self, arguments: &[&str]) -> Output {
         let mut command = self.command(&kontiki());
-        command.args(arguments).arg("--config").arg(self.file()).output().expect("it runs")
+        command.args(arguments).arg("--config").arg(self.file()).output().expect("run the command")
     }
 
     /// Like [`Host::kontiki`], but retries until the command succeeds.
-    fn done(&self, arguments: &[&str]) -> String {
+    fn retry(&self, arguments: &[&str]) -> String {
         let mut last = String::new();
-        let begun = std::time::Instant::now();
-        while begun.elapsed() < LIMIT / 3 {
+        let start = std::time::Instant::now();
+        while start.elapsed() < TIMEOUT / 3 {
             let output = self.kontiki(arguments);
             if output.status.success() {
                 return String::from_utf8_lossy(&output.stdout).into_owned();
@@ -91,15 +91,16 @@ impl Host {
     }
 
     fn start(&mut self, arguments: &[&str]) {
-        let log = File::options().create(true).append(true).open(self.folder.join("log"));
+        let log = File::options().create(true).append(true).open(self.dir.join("log"));
         let mut command = self.command(&kontiki());
         command.args(["node", "--config"]).arg(self.file()).args(arguments);
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.expect("a log"));
-        self.node = Some(Process::spawn(&mut command).expect("it starts").with_drop_signal("TERM"));
+        self.node =
+            Some(Process::spawn(&mut command).expect("spawn the process").with_drop_signal("TERM"));
     }
 
     fn signal(&self, signal: &str) {
-        self.node.as_ref().expect("it runs").signal(signal);
+        self.node.as_ref().expect("run the command").signal(signal);
     }
 
     /// Shuts the node down gracefully.
@@ -108,7 +109,7 @@ impl Host {
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("log")).unwrap_or_default()
+        fs::read_to_string(self.dir.join("log")).unwrap_or_default()
     }
 
     /// Sends SIGHUP, and returns the resulting log line.
@@ -123,13 +124,13 @@ impl Host {
     }
 
     /// Returns the serial number of the certificate that the node presents on a port.
-    fn shown_at(&self, port: u16) -> String {
+    fn certificate_serial(&self, port: u16) -> String {
         let script = format!(
             "openssl s_client -connect {}:{port} -alpn h2 </dev/null 2>/dev/null | openssl x509 \
              -noout -serial",
             self.address
         );
-        succeeds(self.command(Path::new("sh")).args(["-c", &script]))
+        expect_success(self.command(Path::new("sh")).args(["-c", &script]))
     }
 }
 
@@ -148,12 +149,12 @@ fn free_ports() -> u16 {
 }
 
 fn ip(arguments: &str) {
-    succeeds(Command::new("ip").args(arguments.split(' ')));
+    expect_success(Command::new("ip").args(arguments.split(' ')));
 }
 
 impl Hosts {
     fn new() -> Self {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
         let number = std::process::id();
         let hub = is_full().then(|| format!("kontiki-{number}"));
         if let Some(hub) = &hub {
@@ -165,30 +166,32 @@ impl Hosts {
             id,
             address: if hub.is_some() { format!("10.77.0.{id}") } else { format!("127.0.0.{id}") },
             network: hub.as_ref().map(|hub| format!("{hub}-{id}")),
-            folder: root.path().join(format!("host-{id}")),
+            dir: root.path().join(format!("host-{id}")),
             node: None,
         };
         let all: Vec<Host> = (1..=3).map(host).collect();
         for host in &all {
-            fs::create_dir(&host.folder).expect("a folder");
-            if let (Some(hub), Some(own)) = (&hub, &host.network) {
+            fs::create_dir(&host.dir).expect("a directory");
+            if let (Some(hub), Some(namespace)) = (&hub, &host.network) {
                 let (id, address) = (host.id, &host.address);
-                ip(&format!("netns add {own}"));
-                ip(&format!("-n {own} link add eth0 type veth peer name port{id} netns {hub}"));
+                ip(&format!("netns add {namespace}"));
+                ip(&format!(
+                    "-n {namespace} link add eth0 type veth peer name port{id} netns {hub}"
+                ));
                 ip(&format!("-n {hub} link set port{id} master bridge up"));
-                ip(&format!("-n {own} address add {address}/24 dev eth0"));
-                ip(&format!("-n {own} link set eth0 up"));
-                ip(&format!("-n {own} link set lo up"));
+                ip(&format!("-n {namespace} address add {address}/24 dev eth0"));
+                ip(&format!("-n {namespace} link set eth0 up"));
+                ip(&format!("-n {namespace} link set lo up"));
             }
         }
         let authority = root.path().join("authority");
-        fs::create_dir(&authority).expect("a folder");
+        fs::create_dir(&authority).expect("a directory");
         let port = if hub.is_some() { 7001 } else { free_ports() };
         Self { all, port, authority, hub, _root: root }
     }
 
     /// Follows the page: creates a CA, a certificate per host, a password and a cluster secret.
-    fn guard(&self) {
+    fn set_up_security(&self) {
         let [authority, certificate, secrets, ..] = &blocks("sh")[..] else {
             panic!("the page has changed")
         };
@@ -197,23 +200,23 @@ impl Hosts {
         for host in &self.all {
             self.certify(certificate, host);
             for file in ["authority.pem", "password", "secret"] {
-                fs::copy(self.authority.join(file), host.folder.join(file)).expect("copied");
+                fs::copy(self.authority.join(file), host.dir.join(file)).expect("copied");
             }
-            let guards = blocks("toml").swap_remove(0);
-            let guards = guards.replace("/etc/kontiki", &host.folder.display().to_string());
+            let security = blocks("toml").swap_remove(0);
+            let security = security.replace("/etc/kontiki", &host.dir.display().to_string());
             let (id, address, port) = (host.id, &host.address, self.port);
             let peers = self.all.iter().filter(|peer| peer.id != id);
             let peers: Vec<String> = peers
                 .map(|peer| format!("\"{}={}:{}\"", peer.id, peer.address, port + 100))
                 .collect();
-            let own = format!(
+            let settings = format!(
                 "id = {id}\ndir = \"{}\"\nlisten = \"{address}:{port}\"\ntls-listen = \
                  \"{address}:{}\"\npeer = [{}]\nmemory = \"32MiB\"\n",
-                host.folder.join("data").display(),
+                host.dir.join("data").display(),
                 port + 400,
                 peers.join(", ")
             );
-            fs::write(host.file(), own + &guards).expect("written");
+            fs::write(host.file(), settings + &security).expect("written");
         }
     }
 
@@ -221,14 +224,14 @@ impl Hosts {
     fn certify(&self, script: &str, host: &Host) {
         shell(script, &self.authority, host);
         for (from, to) in [("pem", "node.pem"), ("key", "node.key")] {
-            let made = self.authority.join(format!("{}.{from}", host.name()));
-            fs::copy(made, host.folder.join(to)).expect("copied");
+            let issued = self.authority.join(format!("{}.{from}", host.name()));
+            fs::copy(issued, host.dir.join(to)).expect("copied");
         }
     }
 
-    fn all_alive(&self, by: usize) {
-        until("all nodes to hear each other", || {
-            let status = self.all[by].done(&["cluster", "status"]);
+    fn await_all_alive(&self, observer: usize) {
+        until("all nodes to be alive", || {
+            let status = self.all[observer].retry(&["cluster", "status"]);
             (status.matches("  alive  ").count() == 3).then_some(())
         });
     }
@@ -245,39 +248,39 @@ impl Drop for Hosts {
 }
 
 #[test]
-fn three_hosts_with_tls_are_run_by_the_docs_alone() {
+fn documented_tls_deployment_works() {
     if Command::new("openssl").arg("version").output().is_err() {
         return skipped("openssl is not installed");
     }
     let mut hosts = Hosts::new();
-    hosts.guard();
+    hosts.set_up_security();
     hosts.all.iter_mut().for_each(|host| host.start(&["--bootstrap"]));
-    hosts.all[0].done(&["set", "k", "v"]);
-    assert_eq!(hosts.all[1].done(&["get", "k"]), "v\n");
-    hosts.all_alive(2);
-    let backup = hosts.all[1].folder.join("backup").display().to_string();
-    assert!(hosts.all[1].done(&["backup", &backup]).contains("1 keys"));
-    redis_cli_speaks_tls(&hosts);
-    a_secret_changes(&mut hosts);
-    a_certificate_changes(&hosts);
-    replicas_come_and_go(&mut hosts);
-    assert_eq!(hosts.all[2].done(&["get", "k"]), "v\n");
+    hosts.all[0].retry(&["set", "k", "v"]);
+    assert_eq!(hosts.all[1].retry(&["get", "k"]), "v\n");
+    hosts.await_all_alive(2);
+    let backup = hosts.all[1].dir.join("backup").display().to_string();
+    assert!(hosts.all[1].retry(&["backup", &backup]).contains("1 keys"));
+    check_redis_cli_tls(&hosts);
+    check_secret_rotation(&mut hosts);
+    check_certificate_rotation(&hosts);
+    check_membership_changes(&mut hosts);
+    assert_eq!(hosts.all[2].retry(&["get", "k"]), "v\n");
 }
 
 /// Checks TLS with `redis-cli`, if one with TLS support is installed.
-fn redis_cli_speaks_tls(hosts: &Hosts) {
+fn check_redis_cli_tls(hosts: &Hosts) {
     let host = &hosts.all[1];
     let help = Command::new("redis-cli").arg("--help").output();
     if !help.is_ok_and(|help| [help.stdout, help.stderr].concat().windows(5).any(|w| w == b"--tls"))
     {
-        return skipped("no redis-cli that speaks TLS");
+        return skipped("redis-cli has no TLS support");
     }
-    let password = fs::read_to_string(host.folder.join("password")).expect("a password");
+    let password = fs::read_to_string(host.dir.join("password")).expect("a password");
     let cli = |arguments: &[&str]| {
         let mut command = host.command(Path::new("redis-cli"));
-        command.args(["--tls", "--cacert"]).arg(host.folder.join("authority.pem"));
+        command.args(["--tls", "--cacert"]).arg(host.dir.join("authority.pem"));
         command.args(["-h", &host.address, "-p", &(hosts.port + 400).to_string()]);
-        succeeds(command.env("REDISCLI_AUTH", password.trim()).args(arguments))
+        expect_success(command.env("REDISCLI_AUTH", password.trim()).args(arguments))
     };
     assert_eq!(cli(&["GET", "k"]), "v\n");
     let nodes = cli(&["CLUSTER", "NODES"]);
@@ -285,67 +288,69 @@ fn redis_cli_speaks_tls(hosts: &Hosts) {
 }
 
 /// Rotates the secret and the password, restarting nodes in the middle of the rotation.
-fn a_secret_changes(hosts: &mut Hosts) {
+fn check_secret_rotation(hosts: &mut Hosts) {
     let scripts = blocks("sh");
-    let is_of = |script: &&String, begin: &str| script.starts_with(begin);
-    let first = scripts.iter().find(|script| is_of(script, "cp -p secret")).expect("on the page");
-    let second = scripts.iter().find(|script| is_of(script, "rm secret.old")).expect("on the page");
+    let starts_with = |script: &&String, prefix: &str| script.starts_with(prefix);
+    let first =
+        scripts.iter().find(|script| starts_with(script, "cp -p secret")).expect("on the page");
+    let second =
+        scripts.iter().find(|script| starts_with(script, "rm secret.old")).expect("on the page");
     for (round, script) in [first, second].into_iter().enumerate() {
         let script = script.replace("systemctl reload kontiki\n", "");
-        for place in 0..3 {
-            let host = &hosts.all[place];
-            fs::write(host.folder.join("secret.new"), "a new secret\n").expect("written");
-            fs::write(host.folder.join("password.new"), "a new password\n").expect("written");
-            shell(&script, &host.folder, host);
-            shell(&script.replace("secret", "password"), &host.folder, host);
-            let said = host.reload();
+        for index in 0..3 {
+            let host = &hosts.all[index];
+            fs::write(host.dir.join("secret.new"), "a new secret\n").expect("written");
+            fs::write(host.dir.join("password.new"), "a new password\n").expect("written");
+            shell(&script, &host.dir, host);
+            shell(&script.replace("secret", "password"), &host.dir, host);
+            let output = host.reload();
             let expected = "reloaded: the client password, the cluster secret";
-            assert!(said.contains(expected), "{said}");
-            if place == round {
-                let behind = &mut hosts.all[2];
-                behind.stop();
-                behind.start(&[]);
-                hosts.all_alive(0);
-                hosts.all_alive(2);
+            assert!(output.contains(expected), "{output}");
+            if index == round {
+                let restarted = &mut hosts.all[2];
+                restarted.stop();
+                restarted.start(&[]);
+                hosts.await_all_alive(0);
+                hosts.await_all_alive(2);
             }
         }
     }
-    hosts.all_alive(1);
+    hosts.await_all_alive(1);
 }
 
-fn a_certificate_changes(hosts: &Hosts) {
+fn check_certificate_rotation(hosts: &Hosts) {
     let (host, certificate) = (&hosts.all[0], &blocks("sh")[1]);
     let ports = [hosts.port + 100, hosts.port + 400];
-    let before = ports.map(|port| host.shown_at(port));
+    let before = ports.map(|port| host.certificate_serial(port));
     hosts.certify(certificate, host);
     assert!(host.reload().contains("reloaded: the certificate"));
-    let after = ports.map(|port| host.shown_at(port));
+    let after = ports.map(|port| host.certificate_serial(port));
     assert!(before[0] != after[0] && before[1] != after[1], "{before:?} {after:?}");
     // The node must not load a certificate that its peers would reject.
-    let foreign = host.folder.join("foreign");
-    fs::create_dir(&foreign).expect("a folder");
+    let foreign = host.dir.join("foreign");
+    fs::create_dir(&foreign).expect("a directory");
     shell(&blocks("sh")[0], &foreign, host);
     shell(certificate, &foreign, host);
-    fs::copy(foreign.join("node1.pem"), host.folder.join("node.pem")).expect("copied");
-    fs::copy(foreign.join("node1.key"), host.folder.join("node.key")).expect("copied");
-    let said = host.reload();
-    assert!(said.contains("stay as they were") && said.contains("not signed by"), "{said}");
-    assert_eq!(ports.map(|port| host.shown_at(port)), after);
+    fs::copy(foreign.join("node1.pem"), host.dir.join("node.pem")).expect("copied");
+    fs::copy(foreign.join("node1.key"), host.dir.join("node.key")).expect("copied");
+    let output = host.reload();
+    assert!(output.contains("stay as they were") && output.contains("not signed by"), "{output}");
+    assert_eq!(ports.map(|port| host.certificate_serial(port)), after);
     hosts.certify(certificate, host);
     host.reload();
 }
 
-fn replicas_come_and_go(hosts: &mut Hosts) {
-    hosts.all[0].done(&["cluster", "remove-replica", "--node", "3"]);
-    let voters = hosts.all[1].done(&["cluster", "add-replica", "--node", "3"]);
+fn check_membership_changes(hosts: &mut Hosts) {
+    hosts.all[0].retry(&["cluster", "remove-replica", "--node", "3"]);
+    let voters = hosts.all[1].retry(&["cluster", "add-replica", "--node", "3"]);
     assert!(voters.contains("[1, 2, 3]"), "{voters}");
     // Replace a host that has lost its disk.
     let entry = format!("{}:{}", hosts.all[0].address, hosts.port + 100);
     let lost = &mut hosts.all[1];
     lost.signal("KILL");
     lost.stop();
-    fs::remove_dir_all(lost.folder.join("data")).expect("removed");
+    fs::remove_dir_all(lost.dir.join("data")).expect("removed");
     lost.start(&["--join", &entry]);
-    let said = hosts.all[0].done(&["cluster", "readmit", "--node", "2"]);
-    assert!(said.contains("node 2 is a voter again"), "{said}");
+    let output = hosts.all[0].retry(&["cluster", "readmit", "--node", "2"]);
+    assert!(output.contains("node 2 is a voter again"), "{output}");
 }

@@ -6,7 +6,7 @@
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::support::{Cluster, Redis, WireClient, amount, folder, golden, kontiki};
+use crate::support::{Cluster, Redis, WireClient, golden, kontiki, scaled, temp_dir};
 
 /// Creates keys of all types: several with an expiry, some in other databases, and one large key
 /// per type.
@@ -39,31 +39,31 @@ const TYPES: [(&str, &[&str]); 6] = [
     ("stream", &["XRANGE", "KEY", "-", "+"]),
 ];
 
-fn import(from: &str, cluster: &Cluster, more: &[&str]) -> Output {
+fn import(from: &str, cluster: &Cluster, flags: &[&str]) -> Output {
     let mut command = Command::new(kontiki());
-    command.args(["import", from, "--addr", &cluster.nodes[0].grpc]).args(more);
-    command.output().expect("it runs")
+    command.args(["import", from, "--addr", &cluster.nodes[0].grpc]).args(flags);
+    command.output().expect("run the command")
 }
 
-fn imported(output: &Output) -> String {
-    let said = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    assert!(output.status.success(), "{}", said(&output.stderr));
-    said(&output.stdout)
+fn expect_imported(output: &Output) -> String {
+    let decode = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    assert!(output.status.success(), "{}", decode(&output.stderr));
+    decode(&output.stdout)
 }
 
 /// Returns a command's reply in a server-independent order.
-fn answer(client: &mut WireClient, command: &[&str], kind: &str) -> Vec<String> {
-    let mut answer = client.call(command);
+fn normalized_reply(client: &mut WireClient, command: &[&str], kind: &str) -> Vec<String> {
+    let mut reply = client.call(command);
     if kind == "set" {
-        answer.sort();
+        reply.sort();
     }
     if kind == "hash" {
-        let pairs = answer.split_off(1);
+        let pairs = reply.split_off(1);
         let mut pairs: Vec<_> = pairs.chunks(2).map(<[String]>::to_vec).collect();
         pairs.sort();
-        answer.extend(pairs.concat());
+        reply.extend(pairs.concat());
     }
-    answer
+    reply
 }
 
 fn compare(redis: &Redis, cluster: &Cluster, count: usize) {
@@ -73,7 +73,8 @@ fn compare(redis: &Redis, cluster: &Cluster, count: usize) {
             let key = format!("{kind}:{at}");
             let command: Vec<_> =
                 command.iter().map(|word| if *word == "KEY" { &key } else { *word }).collect();
-            let [theirs, ours] = clients.each_mut().map(|client| answer(client, &command, kind));
+            let [theirs, ours] =
+                clients.each_mut().map(|client| normalized_reply(client, &command, kind));
             assert!(theirs.len() > 1 || kind == "string", "{key} is empty");
             assert_eq!(ours, theirs, "{key}");
         }
@@ -91,59 +92,59 @@ fn compare(redis: &Redis, cluster: &Cluster, count: usize) {
 }
 
 #[test]
-fn the_keys_of_a_redis_are_taken_from_its_file_and_from_itself() {
+fn imports_from_rdb_file_and_live_server() {
     let Some(redis) = Redis::start() else { return };
-    let (count, large) = (amount(170_000, 150), amount(1_000_000, 20_000));
+    let (count, large) = (scaled(170_000, 150), scaled(1_000_000, 20_000));
     let mut client = WireClient::new(&redis.address);
     let filled = client.call(&["EVAL", FILL, "0", &count.to_string(), &large.to_string()]);
     assert_eq!(filled, ["+filled"]);
     assert_eq!(client.call(&["SAVE"]), ["+OK"]);
-    let dump = redis.folder.path().join("dump.rdb");
-    let (_folder, dir) = folder();
+    let dump = redis.dir.path().join("dump.rdb");
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 2);
 
     let file = std::fs::read(&dump).expect("a file");
-    let (cut, altered) = (dir.join("cut.rdb"), dir.join("altered.rdb"));
-    std::fs::write(&cut, &file[..file.len() / 2]).expect("written");
+    let (truncated, altered) = (dir.join("cut.rdb"), dir.join("altered.rdb"));
+    std::fs::write(&truncated, &file[..file.len() / 2]).expect("written");
     let middle = file.len() / 2;
     let other = [&file[..middle], &[file[middle] ^ 1], &file[middle + 1..]].concat();
     std::fs::write(&altered, other).expect("written");
-    for path in [&cut, &altered] {
-        let refused = import(&path.display().to_string(), &cluster, &[]);
-        assert!(!refused.status.success(), "{}", path.display());
+    for path in [&truncated, &altered] {
+        let rejected = import(&path.display().to_string(), &cluster, &[]);
+        assert!(!rejected.status.success(), "{}", path.display());
     }
 
     let keys = format!("{} keys are imported, 0 left out", 6 * count + 1);
-    let said = imported(&import(&dump.display().to_string(), &cluster, &[]));
-    assert!(said.contains(&keys), "{said}");
+    let output = expect_imported(&import(&dump.display().to_string(), &cluster, &[]));
+    assert!(output.contains(&keys), "{output}");
     compare(&redis, &cluster, count);
     let url = format!("redis://{}", redis.address);
-    let refused = import(&url, &cluster, &[]);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("--replace"));
+    let rejected = import(&url, &cluster, &[]);
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("--replace"));
     assert_eq!(WireClient::new(&cluster.nodes[0].resp).call(&["FLUSHALL"]), ["+OK"]);
-    let said = imported(&import(&url, &cluster, &[]));
-    assert!(said.contains(&keys), "{said}");
+    let output = expect_imported(&import(&url, &cluster, &[]));
+    assert!(output.contains(&keys), "{output}");
     compare(&redis, &cluster, count);
 }
 
 fn one_node(dir: &Path) -> Cluster {
-    Cluster::of_nodes(1, &dir.join("data"), dir, 2)
+    Cluster::with_nodes(1, &dir.join("data"), dir, 2)
 }
 
 /// Asserts that an import failed because of skipped items, and returns them.
-fn left_out(output: &Output) -> Vec<String> {
+fn skipped_items(output: &Output) -> Vec<String> {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(1) && errors.contains("--allow-partial"), "{errors}");
-    let said = String::from_utf8_lossy(&output.stdout);
-    let lines = said.lines().filter_map(|line| line.strip_prefix("left out: "));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let lines = stdout.lines().filter_map(|line| line.strip_prefix("left out: "));
     let mut lines: Vec<_> = lines.map(str::to_owned).collect();
     lines.sort();
     lines
 }
 
 #[test]
-fn files_of_later_servers_are_imported_and_what_cannot_be_stored_is_listed() {
-    let (_folder, dir) = folder();
+fn imports_newer_rdb_versions_and_lists_skipped_keys() {
+    let (_root, dir) = temp_dir();
     let store = one_node(&dir);
     let mut client = store.client(0);
     for (name, idempotent) in [("redis-7.4", "1"), ("redis-8.8", "2"), ("valkey-9.1", "1")] {
@@ -154,10 +155,10 @@ fn files_of_later_servers_are_imported_and_what_cannot_be_stored_is_listed() {
             expected.insert(0, ("array", "a value of the type array"));
             expected.push(("vectors", "a value of the module type vectorset"));
         }
-        let line = |(key, why): &(&str, &str)| format!("key \"{key}\" of database 0: {why}");
+        let line = |(key, reason): &(&str, &str)| format!("key \"{key}\" of database 0: {reason}");
         let expected: Vec<_> = expected.iter().map(line).collect();
-        assert_eq!(left_out(&import(&file, &store, &["--check"])), expected, "{name}");
-        assert_eq!(left_out(&import(&file, &store, &[])), expected, "{name}");
+        assert_eq!(skipped_items(&import(&file, &store, &["--check"])), expected, "{name}");
+        assert_eq!(skipped_items(&import(&file, &store, &[])), expected, "{name}");
         let owner = if name == "redis-8.8" { "\n1\nme\n1" } else { "me\n2" };
         for (read, reply) in [
             ("DBSIZE", "9"),
@@ -177,25 +178,28 @@ fn files_of_later_servers_are_imported_and_what_cannot_be_stored_is_listed() {
         ] {
             assert_eq!(client.text(&read.split(' ').collect::<Vec<_>>()), reply, "{name}: {read}");
         }
-        let said = imported(&import(&file, &store, &["--replace", "--allow-partial"]));
-        assert!(said.contains(&expected[0]) && said.contains("10 keys are imported"), "{said}");
+        let stdout = expect_imported(&import(&file, &store, &["--replace", "--allow-partial"]));
+        assert!(
+            stdout.contains(&expected[0]) && stdout.contains("10 keys are imported"),
+            "{stdout}"
+        );
         client.text(&["FLUSHALL"]);
     }
 
     // RDB files before version 5 have no checksum.
     let old = dir.join("old.rdb");
-    for (version, is_whole) in [(1, true), (4, true), (5, false)] {
+    for (version, is_valid) in [(1, true), (4, true), (5, false)] {
         let header = format!("REDIS{version:04}");
         std::fs::write(&old, [header.as_bytes(), b"\xfe\0\0\x01k\x01v\xff"].concat())
             .expect("a file");
         let output = import(&old.display().to_string(), &store, &[]);
-        assert_eq!(output.status.success(), is_whole, "version {version}");
-        assert_eq!(client.text(&["DEL", "k"]), u8::from(is_whole).to_string());
+        assert_eq!(output.status.success(), is_valid, "version {version}");
+        assert_eq!(client.text(&["DEL", "k"]), u8::from(is_valid).to_string());
     }
 }
 
 /// Writes one importable key, and one key for each reason to skip it.
-const MISFITS: &str = r"
+const UNIMPORTABLE: &str = r"
     redis.call('SET', 'fits', 1)
     redis.call('SET', string.rep('k', 60001), 1)
     redis.call('SETRANGE', 'long string', 9000000, 'x')
@@ -206,20 +210,20 @@ const MISFITS: &str = r"
     return redis.status_reply('filled')";
 
 #[test]
-fn keys_that_are_too_long_or_reserved_are_listed_and_alias_nothing() {
+fn skips_overlong_and_reserved_keys() {
     let Some(redis) = Redis::start() else { return };
     let mut source = WireClient::new(&redis.address);
-    assert_eq!(source.call(&["EVAL", MISFITS, "0"]), ["+filled"]);
+    assert_eq!(source.call(&["EVAL", UNIMPORTABLE, "0"]), ["+filled"]);
     let library = "#!lua name=lib\nredis.register_function('f', function() return 1 end)";
     assert_eq!(source.call(&["FUNCTION", "LOAD", library]), ["$lib"]);
     assert_eq!(source.call(&["SAVE"]), ["+OK"]);
-    let (_folder, dir) = folder();
+    let (_root, dir) = temp_dir();
     let store = one_node(&dir);
     let mut client = store.client(0);
     client.text(&["ACL", "SETUSER", "app", "on"]);
-    let file = redis.folder.path().join("dump.rdb").display().to_string();
+    let file = redis.dir.path().join("dump.rdb").display().to_string();
     for from in [file, format!("redis://{}", redis.address)] {
-        let lines = left_out(&import(&from, &store, &[]));
+        let lines = skipped_items(&import(&from, &store, &[]));
         let count = |word| lines.iter().filter(|line| line.contains(word)).count();
         let counts = ["FUNCTION LOAD", "kkk", "long string", "long element", "reserved"].map(count);
         assert_eq!((counts, lines.len()), ([1, 1, 1, 1, 3], 7), "{lines:?}");
@@ -232,9 +236,9 @@ fn keys_that_are_too_long_or_reserved_are_listed_and_alias_nothing() {
 }
 
 #[test]
-fn a_mirror_deletes_what_the_source_has_deleted() {
+fn mirror_deletes_keys_missing_from_source() {
     let Some(redis) = Redis::start() else { return };
-    let (_folder, dir) = folder();
+    let (_root, dir) = temp_dir();
     let store = one_node(&dir);
     let mut clients =
         [&redis.address, &store.nodes[0].resp].map(|address| WireClient::new(address));
@@ -243,7 +247,7 @@ fn a_mirror_deletes_what_the_source_has_deleted() {
     for write in ["MSET stays 1 goes 1", "RPUSH jobs one", "SELECT 2", "MSET stays 2 goes 2"] {
         source.run(write);
     }
-    imported(&import(&url, &store, &[]));
+    expect_imported(&import(&url, &store, &[]));
     ours.run("ACL SETUSER app on");
     for write in ["DEL goes", "SELECT 0", "DEL goes", "LPOP jobs", "SET stays 3", "SAVE"] {
         source.run(write);
@@ -251,14 +255,14 @@ fn a_mirror_deletes_what_the_source_has_deleted() {
     let sizes = |ours: &mut WireClient| {
         ["SELECT 2", "SELECT 0"].map(|select| (ours.run(select), ours.run("DBSIZE").concat()).1)
     };
-    imported(&import(&url, &store, &["--replace"]));
+    expect_imported(&import(&url, &store, &["--replace"]));
     assert_eq!(sizes(ours), [":2", ":3"]);
     // A URL that names a database mirrors only that database.
-    imported(&import(&format!("{url}/2"), &store, &["--mirror"]));
+    expect_imported(&import(&format!("{url}/2"), &store, &["--mirror"]));
     assert_eq!(sizes(ours), [":1", ":3"]);
-    for from in [url, redis.folder.path().join("dump.rdb").display().to_string()] {
+    for from in [url, redis.dir.path().join("dump.rdb").display().to_string()] {
         ours.run("SADD own member");
-        imported(&import(&from, &store, &["--mirror"]));
+        expect_imported(&import(&from, &store, &["--mirror"]));
         assert_eq!(sizes(ours), [":1", ":1"], "{from}");
         assert_eq!(ours.run("GET stays"), ["$3"]);
     }

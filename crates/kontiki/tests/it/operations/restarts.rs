@@ -6,39 +6,39 @@ use std::process::{Command, Stdio};
 use kontiki_testkit::process::Process;
 use kontiki_types::Slot;
 
-use crate::support::{Client, Cluster, folder, kontiki, until};
+use crate::support::{Client, Cluster, kontiki, temp_dir, until};
 
 /// Restarts a node of the cluster. It waits for its ports if the previous process still holds them.
-fn restart(cluster: &Cluster, dir: &Path, place: usize) -> Process {
-    let (node, id) = (&cluster.nodes[place], place + 1);
+fn restart(cluster: &Cluster, dir: &Path, index: usize) -> Process {
+    let (node, id) = (&cluster.nodes[index], index + 1);
     let mut command = Command::new(kontiki());
     command.args(["node", "--id", &id.to_string(), "--listen", &node.resp]);
     command.args(["--listen-grpc", &node.grpc, "--listen-http", &node.http]);
     command.arg("--dir").arg(dir.join(format!("data/node-{id}")));
-    Process::spawn(command.stdout(Stdio::null())).expect("it starts")
+    Process::spawn(command.stdout(Stdio::null())).expect("spawn the process")
 }
 
 /// Sends a signal to a node, and waits until both ports are closed. A dying process resets connections
 /// to a port that is still open.
-fn stop(cluster: &Cluster, place: usize, signal: &str) {
-    let node = &cluster.nodes[place];
+fn stop(cluster: &Cluster, index: usize, signal: &str) {
+    let node = &cluster.nodes[index];
     node.signal(signal);
     for port in [&node.http, &node.resp] {
-        until("the node's end", || Client::try_new(port).is_none().then_some(()));
+        until("the node's port to close", || Client::try_new(port).is_none().then_some(()));
     }
 }
 
 /// Connects as soon as the node's port is open.
-fn connect(cluster: &Cluster, place: usize) -> Client {
-    until("the node's port", || Client::try_new(&cluster.nodes[place].resp))
+fn connect(cluster: &Cluster, index: usize) -> Client {
+    until("the node's port", || Client::try_new(&cluster.nodes[index].resp))
 }
 
 #[test]
-fn the_first_commands_after_a_start_concern_the_whole_store() {
-    let (_root, dir) = folder();
+fn first_commands_after_restart_cover_all_groups() {
+    let (_root, dir) = temp_dir();
     // Node 5 has no replica, and sharding is enabled while it is down, so its disk has no record of
     // that.
-    let cluster = Cluster::of_nodes(5, &dir.join("data"), &dir, 1);
+    let cluster = Cluster::with_nodes(5, &dir.join("data"), &dir, 1);
     stop(&cluster, 4, "KILL");
     cluster.cluster(0, &["enable-sharding", "--timeout", "120"]);
     cluster.cluster(0, &["join", "--group", "2", "--nodes", "1,2,3", "--timeout", "120"]);
@@ -60,29 +60,29 @@ fn the_first_commands_after_a_start_concern_the_whole_store() {
 }
 
 #[test]
-fn subscribers_and_users_stay_connected_when_another_node_restarts() {
-    let (_root, dir) = folder();
+fn connections_survive_restart_of_other_node() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     cluster.client(0).text(&["ACL", "SETUSER", "app", "on", ">pw", "~*", "&*", "+@all"]);
     let (mut user, mut subscriber) = (cluster.client(0), cluster.client(0));
     user.text(&["AUTH", "app", "pw"]);
     subscriber.text(&["SUBSCRIBE", "channel"]);
-    let mut passes = |from: usize, message: &str| {
+    let mut check_delivery = |from: usize, message: &str| {
         connect(&cluster, from).text(&["PUBLISH", "channel", message]);
         assert_eq!(subscriber.receive(), format!("message\nchannel\n{message}"));
         assert_eq!(user.text(&["ACL", "WHOAMI"]), "app");
     };
-    passes(2, "before");
+    check_delivery(2, "before");
     stop(&cluster, 2, "TERM");
     let _third = restart(&cluster, &dir, 2);
-    passes(2, "after a shutdown");
+    check_delivery(2, "after a shutdown");
     // Only on Linux can a node verify that its unsynced publish counts have survived.
     if cfg!(target_os = "linux") {
         let counts = dir.join("data/node-2/publish-counts");
-        passes(1, "before");
+        check_delivery(1, "before");
         until("a checkpoint", || std::fs::read(&counts).ok()?.starts_with(b"clean").then_some(()));
         stop(&cluster, 1, "KILL");
         let _second = restart(&cluster, &dir, 1);
-        passes(1, "after a crash");
+        check_delivery(1, "after a crash");
     }
 }

@@ -7,10 +7,10 @@ use std::thread;
 use kontiki_kv::still_key;
 use kontiki_types::Slot;
 
-use crate::support::{Client, Cluster, folder, until};
+use crate::support::{Client, Cluster, temp_dir, until};
 
 /// Increments keys across all slots, one at a time, until stopped. Returns each key's count.
-fn count_up(address: &str, name: String, stop: &AtomicBool) -> Vec<(String, u64)> {
+fn increment_keys(address: &str, name: String, stop: &AtomicBool) -> Vec<(String, u64)> {
     let mut client = Client::new(address);
     let mut counts: Vec<(String, u64)> =
         (0..40).map(|number| (format!("{name}:{number}"), 0)).collect();
@@ -30,12 +30,12 @@ struct Load {
 
 impl Load {
     /// Starts two clients on each of these nodes.
-    fn begin(cluster: &Cluster, nodes: &[usize]) -> Self {
+    fn start(cluster: &Cluster, nodes: &[usize]) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let clients = nodes.iter().flat_map(|node| [(*node, 1), (*node, 2)]);
         let threads = clients.map(|(node, number)| {
             let (stop, address) = (Arc::clone(&stop), cluster.nodes[node].resp.clone());
-            thread::spawn(move || count_up(&address, format!("n{node}:{number}"), &stop))
+            thread::spawn(move || increment_keys(&address, format!("n{node}:{number}"), &stop))
         });
         Self { threads: threads.collect(), stop }
     }
@@ -56,8 +56,8 @@ impl Load {
 }
 
 #[test]
-fn a_sharded_store_keeps_keys_and_owners_when_all_nodes_are_killed() {
-    let (_root, dir) = folder();
+fn sharded_store_survives_killing_all_nodes() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let mut client = cluster.client(0);
     for number in 0..300 {
@@ -71,23 +71,23 @@ fn a_sharded_store_keeps_keys_and_owners_when_all_nodes_are_killed() {
     let cluster = Cluster::up(&dir, 3);
     let mut client = cluster.client(1);
     for number in 0..300 {
-        let found = until("an answer", || client.run(&["GET", &format!("key:{number}")]).ok());
-        assert_eq!(found, Some(format!("value-{number}")), "key:{number}");
+        let value = until("a reply", || client.run(&["GET", &format!("key:{number}")]).ok());
+        assert_eq!(value, Some(format!("value-{number}")), "key:{number}");
     }
     assert_eq!(cluster.cluster(2, &["slots"]), slots);
 }
 
 #[test]
-fn slots_move_there_and_back_under_load_and_the_leader_that_gives_them_is_killed() {
-    let (_root, dir) = folder();
+fn migration_survives_source_leader_crash() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     // Wait until each node leads one group. Leadership is stable from then on.
-    let first = until("leaders that are spread", || {
+    let first = until("balanced leaders", || {
         let leaders = [1, 2, 3].map(|group| cluster.leader(0, group));
         ([0, 1, 2].iter().all(|node| leaders.contains(node))).then_some(leaders[0])
     });
     let others: Vec<usize> = (0..3).filter(|node| *node != first).collect();
-    let load = Load::begin(&cluster, &others);
+    let load = Load::start(&cluster, &others);
     cluster.cluster(others[0], &["move", "--slots", "0-1023", "--to", "2"]);
     cluster.cluster(others[1], &["move", "--slots", "0-1023", "--to", "1"]);
     cluster.cluster(others[0], &["move", "--slots", "0-4095", "--to", "2", "--no-wait"]);
@@ -100,10 +100,10 @@ fn slots_move_there_and_back_under_load_and_the_leader_that_gives_them_is_killed
 }
 
 #[test]
-fn a_store_with_one_group_becomes_a_sharded_one_under_load() {
-    let (_root, dir) = folder();
+fn enables_sharding_under_load() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
-    let load = Load::begin(&cluster, &[0, 1, 2]);
+    let load = Load::start(&cluster, &[0, 1, 2]);
     cluster.cluster(1, &["enable-sharding"]);
     cluster.cluster(2, &["join", "--group", "2"]);
     cluster.cluster(0, &["move", "--slots", "0-2047", "--to", "2"]);
@@ -117,12 +117,13 @@ fn a_store_with_one_group_becomes_a_sharded_one_under_load() {
 
 /// Rebalancing cannot choose which groups are hot, but it can spread their leaders over the nodes.
 #[test]
-fn a_rebalance_has_busy_groups_led_by_different_nodes() {
-    let (_root, dir) = folder();
+fn rebalance_spreads_hot_leaders() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 6);
-    let leaders = until("leaders that are spread", || {
+    let leaders = until("balanced leaders", || {
         let leaders: Vec<usize> = (1..=6).map(|group| cluster.leader(0, group)).collect();
-        let is_even = (0..3).all(|node| leaders.iter().filter(|of| **of == node).count() == 2);
+        let is_even = (0..3)
+            .all(|node| leaders.iter().filter(|is_in_group| **is_in_group == node).count() == 2);
         is_even.then_some(leaders)
     });
     let busy: Vec<usize> = (0..6).filter(|group| leaders[*group] == leaders[0]).collect();
@@ -131,15 +132,15 @@ fn a_rebalance_has_busy_groups_led_by_different_nodes() {
     let keys: Vec<String> = busy
         .iter()
         .map(|group| {
-            let of = |key: &String| {
+            let is_in_group = |key: &String| {
                 let slot: usize =
                     client.text(&["CLUSTER", "KEYSLOT", key]).parse().expect("a slot");
                 slot * 6 / 16_384 == *group
             };
-            (0..).map(|number| format!("busy:{number}")).find(of).expect("a key")
+            (0..).map(|number| format!("busy:{number}")).find(is_in_group).expect("a key")
         })
         .collect();
-    until("another leader of one of the two", || {
+    until("the hot groups to have different leaders", || {
         for _ in 0..200 {
             keys.iter().for_each(|key| drop(client.text(&["INCR", key])));
         }
@@ -150,9 +151,9 @@ fn a_rebalance_has_busy_groups_led_by_different_nodes() {
 }
 
 #[test]
-fn commands_on_the_whole_keyspace_are_complete_while_slots_move() {
+fn keyspace_commands_are_complete_during_migration() {
     const KEYS: usize = 200;
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let mut client = cluster.client(0);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("key:{number}")).collect();

@@ -21,14 +21,14 @@ use kontiki_testkit::process::{Process, send_signal};
 use kontiki_testkit::procfs::{self, Launch};
 use kontiki_types::ClusterVersion;
 
-use crate::support::{Client, Cluster, Release, amount, folder, kontiki, until};
+use crate::support::{Client, Cluster, Release, kontiki, scaled, temp_dir, until};
 
 /// A client that increments counters through one node, and tolerates no errors while that node is
 /// up.
 struct Writer {
     stop: Arc<AtomicBool>,
     /// Whether the node is about to stop, or has not restarted yet.
-    is_away: Arc<AtomicBool>,
+    is_down: Arc<AtomicBool>,
     written: Arc<AtomicU64>,
     thread: JoinHandle<Vec<Count>>,
 }
@@ -44,42 +44,45 @@ struct Count {
 }
 
 impl Count {
-    fn may_be(self, count: u64) -> bool {
+    fn is_consistent_with(self, count: u64) -> bool {
         count == self.known || self.is_in_doubt && count == self.known + 1
     }
 }
 
 /// Increments one client's keys round-robin until stopped.
-fn count_up(
+fn increment_keys(
     node: &Node,
     name: &str,
-    [stop, is_away]: [&AtomicBool; 2],
+    [stop, is_down]: [&AtomicBool; 2],
     written: &AtomicU64,
 ) -> Vec<Count> {
     let mut counts = vec![Count::default(); KEYS];
     while !stop.load(Ordering::Acquire) {
         let Some(mut client) = Client::try_new(&node.resp) else {
-            assert!(is_away.load(Ordering::Acquire), "{name}: its node does not take connections");
+            assert!(is_down.load(Ordering::Acquire), "{name}: its node refuses connections");
             thread::sleep(Duration::from_millis(10));
             continue;
         };
         while !stop.load(Ordering::Acquire) {
             let number = written.load(Ordering::Relaxed) as usize % KEYS;
             let key = format!("{name}:{number}");
-            let counted = client.try_run(&["INCR", &key]);
-            match counted {
+            let reply = client.try_run(&["INCR", &key]);
+            match reply {
                 Ok(Ok(Some(count))) => {
                     let count: u64 = count.parse().expect("a number");
                     let before = counts[number].known;
-                    assert!(counts[number].may_be(count - 1), "{key}: {count} after {before}");
+                    assert!(
+                        counts[number].is_consistent_with(count - 1),
+                        "{key}: {count} after {before}"
+                    );
                     counts[number] = Count { known: count, is_in_doubt: false };
                     written.fetch_add(1, Ordering::Relaxed);
                 }
-                _ if is_away.load(Ordering::Acquire) => {
+                _ if is_down.load(Ordering::Acquire) => {
                     counts[number].is_in_doubt = true;
                     break;
                 }
-                answer => panic!("{name}, {key}: {answer:?} of a living node"),
+                other => panic!("{name}, {key}: {other:?} from a running node"),
             }
         }
     }
@@ -88,14 +91,14 @@ fn count_up(
 
 impl Writer {
     fn start(node: &Node, name: String) -> Self {
-        let [stop, is_away] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+        let [stop, is_down] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
         let written = Arc::new(AtomicU64::new(0));
         let thread = {
-            let (node, flags) = (node.clone(), [Arc::clone(&stop), Arc::clone(&is_away)]);
+            let (node, flags) = (node.clone(), [Arc::clone(&stop), Arc::clone(&is_down)]);
             let written = Arc::clone(&written);
-            thread::spawn(move || count_up(&node, &name, [&flags[0], &flags[1]], &written))
+            thread::spawn(move || increment_keys(&node, &name, [&flags[0], &flags[1]], &written))
         };
-        Self { stop, is_away, written, thread }
+        Self { stop, is_down, written, thread }
     }
 
     /// Waits for `more` additional writes.
@@ -115,7 +118,7 @@ struct UpgradedNode {
 }
 
 impl UpgradedNode {
-    fn of(node: &Node) -> Self {
+    fn new(node: &Node) -> Self {
         let mut launch = Launch::from_pid(node.pid).expect("a process");
         Self { arguments: launch.arguments.split_off(1), pid: node.pid }
     }
@@ -127,16 +130,16 @@ impl UpgradedNode {
     }
 
     /// Returns the command that runs this node with `program`.
-    fn by(&self, program: &Path) -> Command {
+    fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         command.args(&self.arguments).stdin(Stdio::null()).stdout(Stdio::null());
         command
     }
 
     /// Stops the node, and restarts it with `command`.
-    fn change(&mut self, mut command: Command, started: &mut Vec<Process>) {
+    fn restart_with(&mut self, mut command: Command, started: &mut Vec<Process>) {
         self.stop();
-        let process = Process::spawn(&mut command).expect("it starts");
+        let process = Process::spawn(&mut command).expect("spawn the process");
         self.pid = process.id();
         started.push(process);
     }
@@ -185,23 +188,23 @@ fn check_rounds(cluster: &Cluster, rounds: usize) {
 fn await_newest_version(log: &Path, groups: u32) {
     until("the newest cluster version", || {
         let log = std::fs::read_to_string(log).ok()?;
-        let has_risen = |group| {
+        let is_upgraded = |group| {
             let fields = [format!("group={group}"), format!("level={}", ClusterVersion::NEWEST)];
             let has = |line: &str, field: &String| line.split(' ').any(|word| word == field);
             log.lines().any(|line| fields.iter().all(|field| has(line, field)))
         };
         thread::sleep(Duration::from_millis(20));
-        (1..=groups).all(has_risen).then_some(())
+        (1..=groups).all(is_upgraded).then_some(())
     });
 }
 
-fn upgraded_under_load(release: Release, groups: u32) {
+fn check_rolling_upgrade(release: Release, groups: u32) {
     let Some(program) = release.program() else { return };
-    let (_root, dir) = folder();
-    let cluster = Cluster::by(Command::new(&program), 3, &dir.join("data"), &dir, groups);
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_program(Command::new(&program), 3, &dir.join("data"), &dir, groups);
     let mut client = cluster.client(0);
     let stored = |key: usize| (format!("stored:{key}"), format!("value {key}"));
-    for key in 0..amount(20_000, 500) {
+    for key in 0..scaled(20_000, 500) {
         let (name, value) = stored(key);
         client.text(&["SET", &name, &value]);
     }
@@ -214,27 +217,27 @@ fn upgraded_under_load(release: Release, groups: u32) {
 
     let writers: Vec<Writer> =
         (0..3).map(|at| Writer::start(&cluster.nodes[at], format!("client-{at}"))).collect();
-    let writes = amount(2_000, 50);
+    let writes = scaled(2_000, 50);
     let mut started = Vec::new();
-    let mut places: Vec<UpgradedNode> = cluster.nodes.iter().map(UpgradedNode::of).collect();
-    for (at, (place, writer)) in places.iter_mut().zip(&writers).enumerate() {
+    let mut nodes: Vec<UpgradedNode> = cluster.nodes.iter().map(UpgradedNode::new).collect();
+    for (at, (upgraded_node, writer)) in nodes.iter_mut().zip(&writers).enumerate() {
         writers.iter().for_each(|writer| writer.await_writes(writes));
-        writer.is_away.store(true, Ordering::Release);
-        let mut upgraded = place.by(&kontiki());
+        writer.is_down.store(true, Ordering::Release);
+        let mut upgraded = upgraded_node.command(&kontiki());
         upgraded.stderr(File::options().append(true).open(dir.join("log")).expect("the log"));
-        place.change(upgraded, &mut started);
+        upgraded_node.restart_with(upgraded, &mut started);
         // Its client and all others must be served again, in any mix of versions.
         writer.await_writes(1);
-        writer.is_away.store(false, Ordering::Release);
+        writer.is_down.store(false, Ordering::Release);
         if release == Release::Second {
             write_round(&cluster);
             check_rounds(&cluster, at + 2);
         } else if at < 2 {
             // A node that has just started considers its peers down until their gossip arrives.
-            until("the refusal for older nodes", || {
-                let refusal = write_hash(&cluster, at).expect_err("there are older nodes");
-                assert!(refusal.contains("needs level 2"), "{refusal}");
-                refusal.contains("older version").then_some(())
+            until("the rejection that names older nodes", || {
+                let error = write_hash(&cluster, at).expect_err("there are older nodes");
+                assert!(error.contains("needs level 2"), "{error}");
+                error.contains("older version").then_some(())
             });
             assert!(cluster.client(at).run(&["SCAN", "0", "TYPE", "hash"]).is_ok());
         }
@@ -253,45 +256,45 @@ fn upgraded_under_load(release: Release, groups: u32) {
     let mut client = cluster.client(1);
     for (at, writer) in writers.into_iter().enumerate() {
         writer.stop.store(true, Ordering::Release);
-        let counts = writer.thread.join().expect("no error at a client of a living node");
+        let counts = writer.thread.join().expect("no errors from running nodes");
         for (number, count) in counts.into_iter().enumerate() {
             let key = format!("client-{at}:{number}");
             let stored: u64 = client.text(&["GET", &key]).parse().expect("a number");
-            assert!(count.may_be(stored), "{key}: {stored}, not {}", count.known);
+            assert!(count.is_consistent_with(stored), "{key}: {stored}, not {}", count.known);
         }
     }
-    for key in 0..amount(20_000, 500) {
+    for key in 0..scaled(20_000, 500) {
         let (name, value) = stored(key);
         assert_eq!(client.text(&["GET", &name]), value);
     }
-    let left: u64 = client.text(&["TTL", "lasting"]).parse().expect("a number");
-    assert!((90_000..=100_000).contains(&left), "{left}");
+    let ttl: u64 = client.text(&["TTL", "lasting"]).parse().expect("a number");
+    assert!((90_000..=100_000).contains(&ttl), "{ttl}");
 
     // A downgrade is no longer possible.
-    places[0].stop();
-    let output = places[0].by(&program).stdout(Stdio::piped()).stderr(Stdio::piped()).output();
-    let output = output.expect("it runs");
-    let said = String::from_utf8_lossy(&output.stderr);
-    let refusal = format!("has directory format version {}", ClusterVersion::NEWEST);
-    assert!(!output.status.success() && said.contains(&refusal), "{said}");
+    nodes[0].stop();
+    let output = nodes[0].command(&program).stdout(Stdio::piped()).stderr(Stdio::piped()).output();
+    let output = output.expect("run the command");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let error = format!("has directory format version {}", ClusterVersion::NEWEST);
+    assert!(!output.status.success() && stderr.contains(&error), "{stderr}");
 }
 
 #[test]
-fn a_released_cluster_is_upgraded_node_by_node_under_load() {
-    upgraded_under_load(Release::First, 1);
+fn rolling_upgrade_from_version_1() {
+    check_rolling_upgrade(Release::First, 1);
 }
 
 #[test]
-fn a_released_sharded_cluster_is_upgraded_node_by_node_under_load() {
-    upgraded_under_load(Release::First, 3);
+fn sharded_rolling_upgrade_from_version_1() {
+    check_rolling_upgrade(Release::First, 3);
 }
 
 #[test]
-fn a_cluster_of_version_2_is_upgraded_node_by_node_under_load() {
-    upgraded_under_load(Release::Second, 1);
+fn rolling_upgrade_from_version_2() {
+    check_rolling_upgrade(Release::Second, 1);
 }
 
 #[test]
-fn a_sharded_cluster_of_version_2_is_upgraded_node_by_node_under_load() {
-    upgraded_under_load(Release::Second, 3);
+fn sharded_rolling_upgrade_from_version_2() {
+    check_rolling_upgrade(Release::Second, 3);
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use tempfile::TempDir;
 
-use crate::support::{Cluster, Redis, WireClient, folder, until};
+use crate::support::{Cluster, Redis, WireClient, temp_dir, until};
 
 /// One connection to Redis and one to Kontiki.
 struct Pair {
@@ -21,8 +21,8 @@ struct Pair {
 impl Pair {
     fn start() -> Option<Self> {
         let redis = Redis::start()?;
-        let (root, dir) = folder();
-        let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+        let (root, dir) = temp_dir();
+        let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
         Some(Self {
             redis: WireClient::new(&redis.address),
             ours: WireClient::new(&cluster.nodes[0].resp),
@@ -46,7 +46,7 @@ impl Pair {
 }
 
 /// Commands that must get identical replies. Features that Kontiki lacks are omitted.
-const SAME: &str = "client
+const IDENTICAL_COMMANDS: &str = "client
 client nosuch
 client kill
 client kill id
@@ -208,15 +208,15 @@ exec
 discard";
 
 #[test]
-fn administration_answers_as_redis_does() {
+fn admin_commands_match_redis() {
     let Some(mut pair) = Pair::start() else { return };
-    SAME.lines().for_each(|line| pair.compare(line));
+    IDENTICAL_COMMANDS.lines().for_each(|line| pair.compare(line));
     // BGSAVE is allowed in a transaction.
     for line in ["multi", "bgsave", "lastsave"] {
         pair.compare(line);
     }
     // Redis may already be saving.
-    let [ours, theirs] = [&mut pair.ours, &mut pair.redis].map(|one| one.run("exec"));
+    let [ours, theirs] = [&mut pair.ours, &mut pair.redis].map(|client| client.run("exec"));
     assert_eq!((&*ours[1], ours.len()), ("+Background saving started", theirs.len()));
     for command in ["client", "config", "command", "slowlog", "latency", "memory", "object", "acl"]
     {
@@ -228,13 +228,13 @@ fn administration_answers_as_redis_does() {
         let (ours, theirs) = (names(pair.ours.run(&line)), names(pair.redis.run(&line)));
         assert!(ours.len() > 2 && ours.contains(&"HELP".to_owned()), "{line}: {ours:?}");
         let setinfo = ["NO-TOUCH".to_owned(), "SETINFO".to_owned()];
-        let strange = ours.iter().find(|name| !theirs.contains(name) && !setinfo.contains(name));
-        assert_eq!(strange, None, "{line}");
+        let unknown = ours.iter().find(|name| !theirs.contains(name) && !setinfo.contains(name));
+        assert_eq!(unknown, None, "{line}");
     }
 }
 
 /// Commands that INFO's statistics count.
-const COUNTED: &str = "config resetstat
+const COUNTED_COMMANDS: &str = "config resetstat
 set a 1
 set b 2 ex 100
 set c x
@@ -281,7 +281,7 @@ select 9
 dbsize";
 
 #[test]
-fn info_counts_as_redis_does() {
+fn info_statistics_match_redis() {
     let Some(mut pair) = Pair::start() else { return };
     for line in ["info", "info default", "info all", "info everything", "info cpu SERVER nosuch"] {
         let titles = |reply: Vec<String>| -> Vec<String> {
@@ -289,8 +289,9 @@ fn info_counts_as_redis_does() {
         };
         assert_eq!(titles(pair.ours.run(line)), titles(pair.redis.run(line)), "{line}");
     }
-    pair.run(COUNTED);
-    let [ours, theirs] = [&mut pair.ours, &mut pair.redis].map(|one| one.fields("info everything"));
+    pair.run(COUNTED_COMMANDS);
+    let [ours, theirs] =
+        [&mut pair.ours, &mut pair.redis].map(|client| client.fields("info everything"));
     let counts = |fields: &BTreeMap<String, String>| -> Vec<(String, String)> {
         let without_times = |(name, value): (&String, &String)| {
             let counts = value.split(',').filter(|part| !part.starts_with("usec"));
@@ -323,18 +324,18 @@ fn info_counts_as_redis_does() {
         ours["db0"].rsplit('=').next().and_then(|ttl| ttl.parse().ok()).expect("a number");
     assert!((1..=100_000).contains(&ttl), "{ttl}");
     // Every field also exists in Redis, except for Kontiki's extensions.
-    let own = |name: &&String| !theirs.contains_key(*name) && !name.starts_with("kontiki_");
-    let times = |name: &&String| !name.starts_with("latency_percentiles");
-    assert_eq!(ours.keys().filter(own).find(times), None);
+    let is_extra = |name: &&String| !theirs.contains_key(*name) && !name.starts_with("kontiki_");
+    let is_not_latency = |name: &&String| !name.starts_with("latency_percentiles");
+    assert_eq!(ours.keys().filter(is_extra).find(is_not_latency), None);
 
     pair.run("set e 1 px 1");
-    for one in [&mut pair.ours, &mut pair.redis] {
+    for client in [&mut pair.ours, &mut pair.redis] {
         until("the key expires", || {
-            (one.fields("info stats")["expired_keys"] == "1").then_some(())
+            (client.fields("info stats")["expired_keys"] == "1").then_some(())
         });
-        one.run("config resetstat");
-        assert_eq!(one.fields("info stats")["expired_keys"], "0");
-        assert_eq!(one.fields("info errorstats").len(), 0);
+        client.run("config resetstat");
+        assert_eq!(client.fields("info stats")["expired_keys"], "0");
+        assert_eq!(client.fields("info errorstats").len(), 0);
     }
 }
 
@@ -346,27 +347,27 @@ fn client_fields(line: &str) -> Vec<(String, String)> {
 }
 
 #[test]
-fn clients_and_slow_commands_are_listed_as_in_redis() {
+fn client_list_and_slowlog_match_redis() {
     let Some(mut pair) = Pair::start() else { return };
     // Fields added in later Redis versions.
-    let later = ["watch", "lib-name", "lib-ver"];
+    let newer_fields = ["watch", "lib-name", "lib-ver"];
     let same =
         ["name", "flags", "db", "multi", "argv-mem", "cmd", "user", "redir", "resp", "events"];
     for before in ["ping", "client setname n", "client no-evict on", "readonly"] {
         pair.run(before);
-        let [ours, theirs] =
-            [&mut pair.ours, &mut pair.redis].map(|one| client_fields(&one.run("client info")[0]));
+        let [ours, theirs] = [&mut pair.ours, &mut pair.redis]
+            .map(|client| client_fields(&client.run("client info")[0]));
         let names = |fields: &[(String, String)]| -> Vec<String> {
             let names = fields.iter().map(|(name, _)| name.clone());
-            names.filter(|name| !later.contains(&name.as_str())).collect()
+            names.filter(|name| !newer_fields.contains(&name.as_str())).collect()
         };
         assert_eq!(names(&ours), names(&theirs));
-        let found = |fields: &[(String, String)]| -> Vec<(String, String)> {
+        let comparable = |fields: &[(String, String)]| -> Vec<(String, String)> {
             fields.iter().filter(|(name, _)| same.contains(&name.as_str())).cloned().collect()
         };
         // Redis rejects READONLY outside cluster mode.
         if before != "readonly" {
-            assert_eq!(found(&ours), found(&theirs), "after {before}");
+            assert_eq!(comparable(&ours), comparable(&theirs), "after {before}");
         }
     }
 
@@ -377,7 +378,7 @@ fn clients_and_slow_commands_are_listed_as_in_redis() {
         pair.run(line);
         let arguments = |reply: Vec<String>| reply[5..].to_vec();
         let [ours, theirs] =
-            [&mut pair.ours, &mut pair.redis].map(|one| arguments(one.run("slowlog get 1")));
+            [&mut pair.ours, &mut pair.redis].map(|client| arguments(client.run("slowlog get 1")));
         // The last two elements are the client's address and name.
         assert_eq!(ours[..ours.len() - 2], theirs[..theirs.len() - 2], "{line}");
         assert_eq!(ours.last(), theirs.last());

@@ -7,29 +7,29 @@ use std::process::{Command, Stdio};
 
 use kontiki_testkit::skip::skipped;
 
-use crate::support::libraries::{Store, installed, scripts};
+use crate::support::libraries::{Store, install_dir, scripts_dir};
 
 /// The exit code of `run.py` if it cannot install the libraries.
 const CANNOT_INSTALL: i32 = 3;
 
 #[test]
-fn everyday_programs_run_unchanged() {
+fn stock_applications_run_unchanged() {
     let store = Store::with_memory(1, "64MiB");
     let mut command = Command::new("python3");
-    command.arg(scripts().join("apps/run.py")).arg("--home").arg(installed("client-apps"));
+    command.arg(scripts_dir().join("apps/run.py")).arg("--home").arg(install_dir("client-apps"));
     command.args(["--kontiki", "--jobs", "50"]);
     command.arg(format!("redis://127.0.0.1:{}", store.ports[0]));
     let output = match command.stdin(Stdio::null()).output() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             return skipped("python3 is not installed");
         }
-        output => output.expect("it runs"),
+        output => output.expect("run the command"),
     };
-    let said = String::from_utf8_lossy(&output.stdout);
-    let complaints = String::from_utf8_lossy(&output.stderr);
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     match output.status.code() {
-        Some(0) => print!("{said}"),
-        Some(CANNOT_INSTALL) => skipped(&format!("{said}{complaints}")),
-        _ => panic!("{said}{complaints}"),
+        Some(0) => print!("{stdout}"),
+        Some(CANNOT_INSTALL) => skipped(&format!("{stdout}{stderr}")),
+        _ => panic!("{stdout}{stderr}"),
     }
 }

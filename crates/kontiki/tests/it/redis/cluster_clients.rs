@@ -17,59 +17,59 @@ type Library = fn(script: &str) -> Option<Command>;
 
 const LIBRARIES: [(&str, Library); 2] = [("redis-py", redis_py), ("ioredis", ioredis)];
 
-fn libraries_are_served(groups: u32) {
+fn check_libraries(groups: u32) {
     let store = Store::start(groups);
     for (name, library) in LIBRARIES {
         let Some(mut command) = library("cluster") else {
             skipped(&format!("{name} cannot be installed"));
             continue;
         };
-        let (done, said) = run(command.args(&store.ports)).expect("it was installed");
-        assert!(done, "{name}, {groups} groups: {said}");
+        let (success, output) = run(command.args(&store.ports)).expect("an installed program");
+        assert!(success, "{name}, {groups} groups: {output}");
     }
 }
 
 #[test]
-fn cluster_libraries_find_a_cluster_in_several_groups() {
-    libraries_are_served(3);
+fn cluster_libraries_work_when_sharded() {
+    check_libraries(3);
 }
 
 #[test]
-fn cluster_libraries_find_a_cluster_in_one_group() {
-    libraries_are_served(1);
+fn cluster_libraries_work_with_one_group() {
+    check_libraries(1);
 }
 
 /// A background workload that must see no errors.
 struct Load {
     name: &'static str,
     process: Child,
-    said: BufReader<ChildStdout>,
+    output: BufReader<ChildStdout>,
 }
 
 impl Load {
     fn start(name: &'static str, mut command: Command, ports: &[String]) -> Self {
         command.arg("--load").args(ports).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = command.spawn().expect("it starts");
-        let mut said = BufReader::new(process.stdout.take().expect("piped"));
+        let mut process = command.spawn().expect("spawn the process");
+        let mut output = BufReader::new(process.stdout.take().expect("piped"));
         let mut line = String::new();
-        said.read_line(&mut line).expect("text");
+        output.read_line(&mut line).expect("text");
         assert_eq!(line, "begun\n", "{name}");
-        Self { name, process, said }
+        Self { name, process, output }
     }
 
     /// Stops the client's script, which then checks its results.
-    fn end(mut self) {
+    fn finish(mut self) {
         drop(self.process.stdin.take());
         let mut rest = String::new();
-        self.said.read_to_string(&mut rest).expect("text");
-        let status = self.process.wait().expect("our child");
+        self.output.read_to_string(&mut rest).expect("text");
+        let status = self.process.wait().expect("a child process");
         assert!(status.success(), "{}: {rest}", self.name);
         print!("{rest}");
     }
 }
 
 #[test]
-fn cluster_libraries_see_nothing_of_slots_that_move() {
+fn migration_is_transparent_to_cluster_libraries() {
     let store = Store::start(3);
     let loads: Vec<Load> = LIBRARIES
         .into_iter()
@@ -85,11 +85,11 @@ fn cluster_libraries_see_nothing_of_slots_that_move() {
     {
         store.cluster(&["move", "--slots", slots, "--to", to]);
     }
-    loads.into_iter().for_each(Load::end);
+    loads.into_iter().for_each(Load::finish);
 }
 
 #[test]
-fn redis_cli_and_redis_benchmark_are_served() {
+fn redis_cli_and_redis_benchmark_work() {
     let store = Store::start(3);
     let mut cli = match Command::new("redis-cli")
         .args(["-c", "-p", &store.ports[0]])
@@ -100,7 +100,7 @@ fn redis_cli_and_redis_benchmark_are_served() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             return skipped("redis-cli is not installed");
         }
-        cli => cli.expect("it starts"),
+        cli => cli.expect("spawn the process"),
     };
     let mut commands = String::new();
     for number in 0..50 {
@@ -108,18 +108,18 @@ fn redis_cli_and_redis_benchmark_are_served() {
     }
     commands += "GET k7\nDEL k1 k2 k3\nDBSIZE\nCLUSTER KEYSLOT k7\nMSET k1 1 k2 2\n";
     cli.stdin.take().expect("piped").write_all(commands.as_bytes()).expect("written");
-    let output = cli.wait_with_output().expect("it ends");
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let lines: Vec<&str> = said.lines().filter(|line| !line.is_empty()).collect();
-    assert!(lines[..50].iter().all(|line| *line == "OK"), "{said}");
+    let output = cli.wait_with_output().expect("wait for the process");
+    let output = String::from_utf8_lossy(&output.stdout).into_owned();
+    let lines: Vec<&str> = output.lines().filter(|line| !line.is_empty()).collect();
+    assert!(lines[..50].iter().all(|line| *line == "OK"), "{output}");
     let slot = kontiki_types::Slot::of(b"k7").to_string();
     assert_eq!(lines[50..], ["7", "3", "47", &slot, "OK"]);
 
     let mut benchmark = Command::new("redis-benchmark");
     benchmark.args(["--cluster", "-p", &store.ports[1], "-t", "set,get,incr", "-n", "3000", "-q"]);
-    let Some((done, said)) = run(&mut benchmark) else {
+    let Some((success, output)) = run(&mut benchmark) else {
         return skipped("redis-benchmark is not installed");
     };
-    assert!(done && !said.contains("rror") && !said.contains("nvalid"), "{said}");
-    assert_eq!(said.matches("requests per second").count(), 3, "{said}");
+    assert!(success && !output.contains("rror") && !output.contains("nvalid"), "{output}");
+    assert_eq!(output.matches("requests per second").count(), 3, "{output}");
 }

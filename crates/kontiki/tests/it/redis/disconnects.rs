@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use kontiki_testkit::skip::skipped;
 
-use crate::support::{Client, Cluster, folder, run, until};
+use crate::support::{Client, Cluster, run, temp_dir, until};
 
 fn await_blocked(client: &mut Client, count: usize) {
     let line = format!("blocked_clients:{count}\r");
@@ -18,8 +18,8 @@ fn pings(bytes: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_blocked_client_that_is_gone_takes_nothing_whatever_it_has_pipelined() {
-    let (_root, dir) = folder();
+fn disconnected_blocked_client_consumes_nothing() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 3, &[]);
     let mut client = cluster.client(0);
     client.text(&["XGROUP", "CREATE", "stream", "g", "$", "MKSTREAM"]);
@@ -31,11 +31,11 @@ fn a_blocked_client_that_is_gone_takes_nothing_whatever_it_has_pipelined() {
         "BZPOPMIN zset 0",
         "XREADGROUP GROUP g c BLOCK 0 STREAMS stream >",
     ] {
-        let mut gone = cluster.client(0);
-        gone.send(format!("{command}\r\n").as_bytes()).expect("sent");
+        let mut departing = cluster.client(0);
+        departing.send(format!("{command}\r\n").as_bytes()).expect("sent");
         await_blocked(&mut client, 1);
-        gone.send(&pings(1 << 20)).expect("sent");
-        drop(gone);
+        departing.send(&pings(1 << 20)).expect("sent");
+        drop(departing);
         await_blocked(&mut client, 0);
     }
     client.text(&["RPUSH", "list", "job"]);
@@ -44,8 +44,8 @@ fn a_blocked_client_that_is_gone_takes_nothing_whatever_it_has_pipelined() {
 }
 
 #[test]
-fn more_input_than_the_node_can_buffer_ends_the_wait_and_loses_no_command() {
-    let (_root, dir) = folder();
+fn input_overflow_unblocks_without_losing_commands() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_MEMORY", "64MiB")]);
     let mut client = cluster.client(0);
     let filler = format!("EXISTS {}\r\n", "k".repeat(32 << 10));
@@ -57,15 +57,17 @@ fn more_input_than_the_node_can_buffer_ends_the_wait_and_loses_no_command() {
 }
 
 #[test]
-fn a_disconnect_is_noticed_on_the_cluster_port_for_tls() {
-    let (_root, dir) = folder();
+fn detects_disconnect_on_tls_cluster_port() {
+    let (_root, dir) = temp_dir();
     let [certificate, key] =
         ["node.pem", "node.key"].map(|name| dir.join(name).display().to_string());
     let mut openssl = Command::new("openssl");
     openssl.args("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes".split(' '));
     openssl.args(["-subj", "/CN=localhost", "-addext", "subjectAltName=IP:127.0.0.1"]);
     openssl.args(["-addext", "basicConstraints=CA:FALSE"]);
-    if !run(openssl.args(["-out", &certificate, "-keyout", &key])).is_some_and(|(done, _)| done) {
+    if !run(openssl.args(["-out", &certificate, "-keyout", &key]))
+        .is_some_and(|(success, _)| success)
+    {
         return skipped("openssl cannot make a certificate");
     }
     let settings = [
@@ -83,19 +85,20 @@ fn a_disconnect_is_noticed_on_the_cluster_port_for_tls() {
 
     let mut command = Command::new("openssl");
     command.args(["s_client", "-quiet", "-connect", &format!("127.0.0.1:{port}")]);
-    let mut gone = command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
-    let input = gone.stdin.as_mut().expect("piped");
+    let mut departing =
+        command.stdin(Stdio::piped()).stderr(Stdio::null()).spawn().expect("spawn the process");
+    let input = departing.stdin.as_mut().expect("piped");
     input.write_all(b"BLPOP list 0\r\n").expect("sent");
     await_blocked(&mut client, 1);
     input.write_all(&pings(1 << 20)).expect("sent");
-    gone.kill().expect("our child");
-    gone.wait().expect("our child");
+    departing.kill().expect("a child process");
+    departing.wait().expect("a child process");
     await_blocked(&mut client, 0);
 }
 
 #[test]
-fn the_timeout_closes_idle_clients_only() {
-    let (_root, dir) = folder();
+fn timeout_closes_only_idle_clients() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 1, &[("KONTIKI_TIMEOUT", "10m")]);
     let [mut subscriber, mut blocked, mut monitor, mut idle] =
         [0; 4].map(|node| cluster.client(node));

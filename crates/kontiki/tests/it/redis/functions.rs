@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_testkit::resp;
 
-use crate::support::{Cluster, Redis, folder, kontiki, run, until};
+use crate::support::{Cluster, Redis, kontiki, run, temp_dir, until};
 
 /// Request sequences. Each runs on its own connection, and starts without libraries or keys.
 const SEQUENCES: &[&[&[&str]]] = &[
@@ -113,46 +113,47 @@ redis.register_function('any', function(keys, args)
 end)";
 
 /// Pipelines a sequence and returns the replies.
-fn answers(address: &str, protocol: &str, sequence: &[&[&str]]) -> String {
+fn pipeline_replies(address: &str, protocol: &str, sequence: &[&[&str]]) -> String {
     const END: &str = "$7\r\nthe-end\r\n";
     let first: [&[&str]; 3] = [&["FUNCTION", "FLUSH"], &["FLUSHALL"], &["HELLO", protocol]];
-    let begun: &[&str] = &["ECHO", "begun"];
+    let start_marker: &[&str] = &["ECHO", "begun"];
     let mut request = Vec::new();
-    for words in first.iter().chain([&begun]).chain(sequence).chain([&&["ECHO", "the-end"][..]]) {
+    for words in
+        first.iter().chain([&start_marker]).chain(sequence).chain([&&["ECHO", "the-end"][..]])
+    {
         resp::encode(words, &mut request);
     }
-    let mut client =
-        resp::Client::connect_with(address, Duration::from_secs(60)).expect("it listens");
+    let mut client = resp::Client::connect_with(address, Duration::from_secs(60)).expect("connect");
     client.send_raw(&request).expect("sent");
     let text = client.read_through(END).expect("all replies");
     text.split_once("begun\r\n").expect("the beginning").1.to_owned()
 }
 
 #[test]
-fn functions_are_answered_as_by_redis() {
+fn function_replies_match_redis() {
     let Some(redis) = Redis::start() else { return };
-    let (_root, dir) = folder();
-    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
     for sequence in SEQUENCES {
         for protocol in ["2", "3"] {
-            let theirs = answers(&redis.address, protocol, sequence);
-            let ours = answers(&cluster.nodes[0].resp, protocol, sequence);
+            let theirs = pipeline_replies(&redis.address, protocol, sequence);
+            let ours = pipeline_replies(&cluster.nodes[0].resp, protocol, sequence);
             assert_eq!(ours, theirs, "{sequence:?} in RESP{protocol}");
         }
     }
 }
 
 /// Checks the function's result through every node, on keys of any group.
-fn counts_everywhere(cluster: &Cluster, answer: &str) {
+fn check_on_all_nodes(cluster: &Cluster, answer: &str) {
     for node in 0..cluster.nodes.len() {
         let mut client = cluster.client(node);
         for key in 0..4 {
-            let found = until("an answer", || {
-                let found = client.run(&["FCALL", "answer", "1", &format!("key:{key}")]);
+            let reply = until("a reply", || {
+                let reply = client.run(&["FCALL", "answer", "1", &format!("key:{key}")]);
                 // Right after startup, there is no leader yet.
-                found.unwrap_or_else(|error| (!error.contains("leader")).then_some(error))
+                reply.unwrap_or_else(|error| (!error.contains("leader")).then_some(error))
             });
-            assert_eq!(found, answer, "key:{key} at node {}", node + 1);
+            assert_eq!(reply, answer, "key:{key} at node {}", node + 1);
         }
     }
 }
@@ -161,50 +162,51 @@ fn library(answer: &str) -> String {
     format!("#!lua name=a\nredis.register_function('answer', function(keys) return '{answer}' end)")
 }
 
-fn a_library_is_known_everywhere_and_stays(groups: u32) {
-    let (_root, dir) = folder();
+fn check_library_durability(groups: u32) {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, groups);
     for (node, answer) in ["one", "two", "three"].into_iter().enumerate() {
         let loaded = cluster.client(node).text(&["FUNCTION", "LOAD", "REPLACE", &library(answer)]);
         assert_eq!(loaded, "a");
-        counts_everywhere(&cluster, answer);
+        check_on_all_nodes(&cluster, answer);
     }
     assert_eq!(cluster.client(1).text(&["FLUSHALL"]), "OK");
     assert_eq!(cluster.client(2).text(&["DBSIZE"]), "0");
-    counts_everywhere(&cluster, "three");
+    check_on_all_nodes(&cluster, "three");
     let backup = dir.join("backup");
     let mut command = Command::new(kontiki());
-    let (done, said) = run(command.args(["backup", "--addr", &cluster.nodes[0].grpc]).arg(&backup))
-        .expect("kontiki");
-    assert!(done, "{said}");
+    let (success, output) =
+        run(command.args(["backup", "--addr", &cluster.nodes[0].grpc]).arg(&backup))
+            .expect("kontiki");
+    assert!(success, "{output}");
     cluster.kill_all();
 
     let cluster = Cluster::up(&dir, groups);
-    counts_everywhere(&cluster, "three");
+    check_on_all_nodes(&cluster, "three");
     drop(cluster);
 
     let restored = dir.join("restored");
     let mut command = Command::new(kontiki());
     command.args(["restore", "--groups", &groups.to_string(), "--dir"]).args([&restored, &backup]);
-    let (done, said) = run(&mut command).expect("kontiki");
-    assert!(done, "{said}");
-    counts_everywhere(&Cluster::up_in(&restored, &dir, groups), "three");
+    let (success, output) = run(&mut command).expect("kontiki");
+    assert!(success, "{output}");
+    check_on_all_nodes(&Cluster::up_in(&restored, &dir, groups), "three");
 }
 
 #[test]
-fn a_library_is_known_everywhere_and_stays_in_one_group() {
-    a_library_is_known_everywhere_and_stays(1);
+fn library_is_replicated_and_durable_in_one_group() {
+    check_library_durability(1);
 }
 
 #[test]
-fn a_library_is_known_everywhere_and_stays_in_several_groups() {
-    a_library_is_known_everywhere_and_stays(3);
+fn library_is_replicated_and_durable_when_sharded() {
+    check_library_durability(3);
 }
 
 /// A script runs on its group's leader, whichever node received it.
 #[test]
-fn a_monitor_of_any_node_sees_what_scripts_call() {
-    let (_root, dir) = folder();
+fn monitor_shows_script_calls_on_any_node() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     for node in 0..3 {
         let (mut monitor, mut client) = (cluster.client(node), cluster.client(node));
@@ -212,8 +214,8 @@ fn a_monitor_of_any_node_sees_what_scripts_call() {
         for key in ["one", "two", "three", "four"] {
             client.text(&["EVAL", "return redis.call('SET', KEYS[1], ARGV[1])", "1", key, "x"]);
             // A script that is re-executed is shown again.
-            for shown in ["\"EVAL\"", &format!("[0 lua] \"SET\" \"{key}\" \"x\"")] {
-                until(shown, || monitor.receive().contains(shown).then_some(()));
+            for expected in ["\"EVAL\"", &format!("[0 lua] \"SET\" \"{key}\" \"x\"")] {
+                until(expected, || monitor.receive().contains(expected).then_some(()));
             }
         }
         // Clients cannot use the nodes' internal monitor channel.
@@ -224,16 +226,16 @@ fn a_monitor_of_any_node_sees_what_scripts_call() {
 
 /// Regression test: these calls must fail immediately, not be retried until the request times out.
 #[test]
-fn a_script_cannot_flush_or_swap_a_store_of_several_groups() {
-    let (_root, dir) = folder();
-    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
+fn script_cannot_flush_or_swap_sharded_store() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
     let mut client = cluster.client(0);
     for database in ["0", "1"] {
         client.text(&["SELECT", database]);
         client.text(&["SET", "key", database]);
         for script in ["return redis.call('FLUSHALL')", "return redis.call('SWAPDB', 0, 1)"] {
-            let refusal = client.run(&["EVAL", script, "1", "key"]).expect_err("a refusal");
-            assert!(refusal.contains("cannot be called from a script"), "{refusal}");
+            let error = client.run(&["EVAL", script, "1", "key"]).expect_err("an error");
+            assert!(error.contains("cannot be called from a script"), "{error}");
         }
         assert_eq!(client.text(&["GET", "key"]), database);
     }

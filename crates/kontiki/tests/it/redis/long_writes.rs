@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::{Client, Cluster, amount, folder};
+use crate::support::{Client, Cluster, scaled, temp_dir};
 
 /// Sets the flag on drop, so that a failed assertion stops the scope's other threads.
 struct SetOnDrop<'a>(&'a AtomicBool);
@@ -15,9 +15,9 @@ impl Drop for SetOnDrop<'_> {
 }
 
 #[test]
-fn databases_of_all_groups_change_places_at_one_moment() {
+fn swapdb_is_atomic_across_groups() {
     const SWAPS: usize = 60;
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let keys: Vec<String> = (0..30).map(|number| format!("key:{number}")).collect();
     for (database, color) in ["green", "blue"].iter().enumerate() {
@@ -27,22 +27,22 @@ fn databases_of_all_groups_change_places_at_one_moment() {
     }
     let killed = cluster.leader(0, 1);
     let others: Vec<usize> = (0..3).filter(|node| *node != killed).collect();
-    let is_over = AtomicBool::new(false);
+    let is_done = AtomicBool::new(false);
     let read = |mut client: Client| {
         let request: Vec<&str> =
             ["MGET"].into_iter().chain(keys.iter().map(String::as_str)).collect();
-        let mut seen = 0;
-        while !is_over.load(Ordering::Relaxed) {
+        let mut reads = 0;
+        while !is_done.load(Ordering::Relaxed) {
             let colors = client.text(&request);
             let mut colors = colors.lines();
             let first = colors.next().expect("a color");
             assert!(colors.all(|color| color == first), "some keys were exchanged, others not");
-            seen += 1;
+            reads += 1;
         }
-        seen
+        reads
     };
     thread::scope(|scope| {
-        let stop = SetOnDrop(&is_over);
+        let stop = SetOnDrop(&is_done);
         let readers = others.iter().map(|node| cluster.client(*node));
         let readers: Vec<_> = readers.map(|client| scope.spawn(|| read(client))).collect();
         let mover = scope.spawn(|| {
@@ -65,52 +65,52 @@ fn databases_of_all_groups_change_places_at_one_moment() {
     });
     let mut client = cluster.client(others[0]);
     assert_eq!(client.text(&["DBSIZE"]), "30");
-    let refusal = client.run(&["EVAL", "return redis.call('SWAPDB', 0, 1)", "0"]);
-    assert!(refusal.expect_err("a part of the slots").contains("cannot be called from a script"));
+    let error = client.run(&["EVAL", "return redis.call('SWAPDB', 0, 1)", "0"]);
+    assert!(error.expect_err("a part of the slots").contains("cannot be called from a script"));
 }
 
 /// Each of these writes is offloaded to another thread, along with the group's state.
 #[test]
-fn what_follows_a_write_on_large_sets_finds_it_done() {
+fn offloaded_write_precedes_later_commands() {
     const ELEMENTS: usize = 40_000;
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let mut client = cluster.client(0);
     for (key, from) in [("{a}:1", 0), ("{a}:2", ELEMENTS / 2)] {
         let elements: Vec<String> =
             (from..from + ELEMENTS).map(|number| format!("element:{number}")).collect();
-        for some in elements.chunks(1_000) {
+        for chunk in elements.chunks(1_000) {
             let request: Vec<&str> =
-                ["SADD", key].into_iter().chain(some.iter().map(String::as_str)).collect();
+                ["SADD", key].into_iter().chain(chunk.iter().map(String::as_str)).collect();
             client.text(&request);
         }
     }
-    let is_over = AtomicBool::new(false);
-    let join = |node: usize| {
-        let (mut client, own) = (cluster.client(node), format!("{{a}}:of:{node}"));
-        for _ in 0..amount(4, 20) {
-            let joined = (ELEMENTS * 3 / 2).to_string();
-            assert_eq!(client.text(&["SUNIONSTORE", &own, "{a}:1", "{a}:2"]), joined);
-            assert_eq!(client.text(&["SREM", &own, "element:0", "element:1"]), "2");
+    let is_done = AtomicBool::new(false);
+    let run_unions = |node: usize| {
+        let (mut client, destination) = (cluster.client(node), format!("{{a}}:of:{node}"));
+        for _ in 0..scaled(4, 20) {
+            let union_size = (ELEMENTS * 3 / 2).to_string();
+            assert_eq!(client.text(&["SUNIONSTORE", &destination, "{a}:1", "{a}:2"]), union_size);
+            assert_eq!(client.text(&["SREM", &destination, "element:0", "element:1"]), "2");
             let count = "return redis.call('SCARD', KEYS[1])";
             assert_eq!(
-                client.text(&["EVAL", count, "1", &own]),
+                client.text(&["EVAL", count, "1", &destination]),
                 (ELEMENTS * 3 / 2 - 2).to_string()
             );
             assert_eq!(
-                client.text(&["SDIFFSTORE", &own, &own, "{a}:2"]),
+                client.text(&["SDIFFSTORE", &destination, &destination, "{a}:2"]),
                 (ELEMENTS / 2 - 2).to_string()
             );
-            assert_eq!(client.text(&["DEL", &own]), "1");
+            assert_eq!(client.text(&["DEL", &destination]), "1");
         }
     };
     thread::scope(|scope| {
-        let stop = SetOnDrop(&is_over);
+        let stop = SetOnDrop(&is_done);
         let others = [1, 2].map(|node| {
-            let (is_over, mut client) = (&is_over, cluster.client(node));
+            let (is_done, mut client) = (&is_done, cluster.client(node));
             scope.spawn(move || {
                 let mut count = 0;
-                while !is_over.load(Ordering::Relaxed) {
+                while !is_done.load(Ordering::Relaxed) {
                     count += 1;
                     let key = format!("count:{node}:{}", count % 50);
                     let counted = (count / 50 + i32::from(count % 50 > 0)).to_string();
@@ -118,9 +118,9 @@ fn what_follows_a_write_on_large_sets_finds_it_done() {
                 }
             })
         });
-        let join = &join;
-        let joiners = [0, 1, 2].map(|node| scope.spawn(move || join(node)));
-        joiners.into_iter().for_each(|joiner| joiner.join().expect("no error"));
+        let run_unions = &run_unions;
+        let writers = [0, 1, 2].map(|node| scope.spawn(move || run_unions(node)));
+        writers.into_iter().for_each(|writer| writer.join().expect("no error"));
         drop(stop);
         others.into_iter().for_each(|other| other.join().expect("no error"));
     });

@@ -1,6 +1,6 @@
 //! `maxmemory`: eviction, and rejection of writes under `noeviction`.
 
-use crate::support::{Client, Cluster, folder, until};
+use crate::support::{Client, Cluster, temp_dir, until};
 
 /// Returns a numeric field of INFO.
 fn info(client: &mut Client, field: &str) -> u64 {
@@ -9,7 +9,7 @@ fn info(client: &mut Client, field: &str) -> u64 {
     value.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("{field}: {info}"))
 }
 
-fn limit(cluster: &Cluster, bytes: &str, policy: &str) {
+fn set_maxmemory(cluster: &Cluster, bytes: &str, policy: &str) {
     let mut client = cluster.client(1);
     let set = ["CONFIG", "SET", "maxmemory", bytes, "maxmemory-policy", policy];
     assert_eq!(client.text(&set), "OK");
@@ -23,10 +23,10 @@ fn limit(cluster: &Cluster, bytes: &str, policy: &str) {
     }
 }
 
-fn keys_in_use_stay_in_a_full_store(groups: u32) {
-    let (_root, dir) = folder();
+fn check_lru_keeps_hot_keys(groups: u32) {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, groups);
-    limit(&cluster, "1mb", "allkeys-lru");
+    set_maxmemory(&cluster, "1mb", "allkeys-lru");
     let mut client = cluster.client(0);
     let value = "x".repeat(2000);
     assert_eq!(client.text(&["SET", "used", &value]), "OK");
@@ -38,57 +38,57 @@ fn keys_in_use_stay_in_a_full_store(groups: u32) {
         }
     }
     // Eviction may still be catching up with the last writes.
-    let left = until("fewer keys", || {
-        let left: u64 = client.text(&["DBSIZE"]).parse().expect("a number");
+    let remaining = until("fewer keys", || {
+        let remaining: u64 = client.text(&["DBSIZE"]).parse().expect("a number");
         let evicted: u64 = match groups {
             1 => info(&mut client, "evicted_keys"),
             _ => (0..3).map(|node| info(&mut cluster.client(node), "evicted_keys")).sum(),
         };
-        (left <= 512 && left + evicted == 3001).then_some(left)
+        (remaining <= 512 && remaining + evicted == 3001).then_some(remaining)
     });
-    assert!(left > 300, "{left} keys are left");
+    assert!(remaining > 300, "{remaining} keys are left");
 }
 
 #[test]
-fn keys_in_use_stay_in_one_full_group() {
-    keys_in_use_stay_in_a_full_store(1);
+fn lru_keeps_hot_keys_in_one_group() {
+    check_lru_keeps_hot_keys(1);
 }
 
 #[test]
-fn keys_in_use_stay_in_full_groups() {
-    keys_in_use_stay_in_a_full_store(3);
+fn lru_keeps_hot_keys_when_sharded() {
+    check_lru_keeps_hot_keys(3);
 }
 
 #[test]
-fn a_full_store_takes_what_needs_no_memory() {
-    let (_root, dir) = folder();
+fn full_store_accepts_writes_that_need_no_memory() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
     let mut client = cluster.client(0);
     for key in ["a", "b", "c"] {
         assert_eq!(client.text(&["RPUSH", key, &"x".repeat(500), "y"]), "2");
     }
-    limit(&cluster, "1000", "noeviction");
+    set_maxmemory(&cluster, "1000", "noeviction");
     assert_eq!(info(&mut client, "maxmemory"), 1000);
-    let is_refused = |client: &mut Client, command: &[&str]| {
+    let is_rejected = |client: &mut Client, command: &[&str]| {
         client.run(command).is_err_and(|error| error.starts_with("OOM command not allowed"))
     };
     for node in 0..3 {
         let mut client = cluster.client(node);
         let grows = ["RPUSH", "a", "z"];
-        until("a refusal", || is_refused(&mut client, &grows).then_some(()));
-        assert!(is_refused(&mut client, &["EVAL", "return redis.call('SET', 'n', 1)", "1", "n"]));
+        until("a rejection", || is_rejected(&mut client, &grows).then_some(()));
+        assert!(is_rejected(&mut client, &["EVAL", "return redis.call('SET', 'n', 1)", "1", "n"]));
         client.text(&["MULTI"]);
         // Rejected here if the node already knows that the store is full, otherwise at EXEC.
         let _ = client.run(&["SET", "n", "1"]);
-        client.run(&["EXEC"]).expect_err("a refusal");
+        client.run(&["EXEC"]).expect_err("an error");
         assert_eq!(client.text(&["EXPIRE", "a", "1000"]), "1");
         assert_eq!(client.text(&["EVAL", "return redis.call('LLEN', 'a')", "1", "a"]), "2");
         assert_eq!(client.text(&["EXISTS", "n"]), "0");
     }
     assert_eq!(client.text(&["RPOP", "a"]), "y");
     assert_eq!(client.text(&["DEL", "a", "b"]), "2");
-    until("room", || client.run(&["SET", "n", "1"]).ok());
-    limit(&cluster, "0", "noeviction");
+    until("free memory", || client.run(&["SET", "n", "1"]).ok());
+    set_maxmemory(&cluster, "0", "noeviction");
     assert_eq!(client.text(&["SET", "n", &"x".repeat(5000)]), "OK");
 }
 
@@ -100,21 +100,21 @@ fn is_oom(client: &mut Client, command: &[&str]) -> bool {
 }
 
 #[test]
-fn one_queue_may_fill_a_sharded_store_and_workers_can_drain_it() {
+fn single_queue_can_fill_sharded_store_and_drain() {
     const WORK: &str =
         "local job = redis.call('LPOP', KEYS[1]) redis.call('INCR', KEYS[2]) return #job";
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
-    limit(&cluster, "1000000", "noeviction");
+    set_maxmemory(&cluster, "1000000", "noeviction");
     let mut client = cluster.client(0);
     let (queue, job) = ("{b}queue", "x".repeat(10_000));
     let jobs = (0..200).take_while(|_| !is_oom(&mut client, &["RPUSH", queue, &job])).count();
     assert!((90..=110).contains(&jobs), "{jobs} jobs of 10,000 bytes");
     // Lower the limit, so that the store stays full while some jobs are popped.
-    limit(&cluster, "500000", "noeviction");
+    set_maxmemory(&cluster, "500000", "noeviction");
     for tag in TAGS {
         let set = ["SET", &format!("{tag}other"), "1"];
-        until("a refusal in every group", || is_oom(&mut client, &set).then_some(()));
+        until("a rejection in every group", || is_oom(&mut client, &set).then_some(()));
     }
     assert!(is_oom(&mut client, &["MSET", "{b}new", "1", "{a}new", "1"]));
     for counter in ["{b}done", "{a}done"] {
@@ -130,14 +130,14 @@ fn one_queue_may_fill_a_sharded_store_and_workers_can_drain_it() {
     }
     assert_eq!(client.text(&["LLEN", queue]), (jobs - 2).to_string());
     client.text(&["DEL", queue]);
-    until("room in another group", || client.run(&["SET", "{c}new", "1"]).ok());
+    until("free memory in another group", || client.run(&["SET", "{c}new", "1"]).ok());
 }
 
 #[test]
-fn a_group_without_evictable_keys_grows_at_the_cost_of_others() {
-    let (_root, dir) = folder();
+fn growth_evicts_keys_of_other_groups() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
-    limit(&cluster, "1000000", "volatile-lru");
+    set_maxmemory(&cluster, "1000000", "volatile-lru");
     let mut client = cluster.client(0);
     let value = "x".repeat(10_000);
     for key in 0..80 {
@@ -150,5 +150,5 @@ fn a_group_without_evictable_keys_grows_at_the_cost_of_others() {
     let keys = || client.text(&["DBSIZE"]).parse::<u32>().ok().filter(|keys| *keys <= 21);
     assert!(until("evictions", keys) >= 15);
     let push = ["RPUSH", "{b}queue", &value];
-    until("a refusal", || is_oom(&mut client, &push).then_some(()));
+    until("a rejection", || is_oom(&mut client, &push).then_some(()));
 }

@@ -1,6 +1,6 @@
 //! `redis-mode` and the cluster port: which clients see the whole store.
 
-use crate::support::{Client, Cluster, folder, until};
+use crate::support::{Client, Cluster, temp_dir, until};
 
 const KEYS: usize = 90;
 
@@ -19,10 +19,10 @@ fn sum_over_masters(cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn plain_and_cluster_clients_of_one_library_both_see_each_key_once() {
-    let (_root, dir) = folder();
+fn standalone_and_cluster_clients_see_each_key_once() {
+    let (_root, dir) = temp_dir();
     // No node has a replica of every group.
-    let cluster = Cluster::of_nodes(5, &dir.join("data"), &dir, 5);
+    let cluster = Cluster::with_nodes(5, &dir.join("data"), &dir, 5);
     cluster.client(0).fill(KEYS, "v");
     until("each key once", || (sum_over_masters(&cluster) == KEYS).then_some(()));
     library_client(&cluster, 0).text(&["READONLY"]);
@@ -39,19 +39,19 @@ fn plain_and_cluster_clients_of_one_library_both_see_each_key_once() {
 }
 
 #[test]
-fn standalone_mode_is_one_redis() {
-    let (_root, dir) = folder();
+fn standalone_mode_disables_cluster_commands() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_REDIS_MODE", "standalone")]);
     let mut client = cluster.client(0);
-    let refusal = "ERR This instance has cluster support disabled";
-    assert_eq!(client.run(&["CLUSTER", "SLOTS"]), Err(refusal.to_owned()));
+    let error = "ERR This instance has cluster support disabled";
+    assert_eq!(client.run(&["CLUSTER", "SLOTS"]), Err(error.to_owned()));
     let info = client.text(&["INFO"]);
     assert!(info.contains("redis_mode:standalone") && info.contains("cluster_enabled:0"), "{info}");
 }
 
 #[test]
-fn cluster_mode_names_the_ordinary_port() {
-    let (_root, dir) = folder();
+fn cluster_mode_advertises_main_port() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::with_settings(1, &dir, 3, &[("KONTIKI_REDIS_MODE", "cluster")]);
     let mut client = cluster.client(0);
     let info = client.text(&["INFO"]);

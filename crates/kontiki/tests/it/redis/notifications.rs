@@ -1,6 +1,6 @@
 //! Keyspace notifications: subscribers on every node receive the same events as on redis-server.
 
-use crate::support::{Cluster, Redis, WireClient, folder, until};
+use crate::support::{Cluster, Redis, WireClient, temp_dir, until};
 
 /// Single-slot commands, so that their events have the same order in any store.
 const COMMANDS: &str = "SET {a}1 x
@@ -23,9 +23,9 @@ EVAL return{redis.call('SET',KEYS[1],1),redis.call('INCR',KEYS[1])} 1 counter
 INCR zset";
 
 /// A subscriber to all events.
-struct Listener(WireClient);
+struct Subscriber(WireClient);
 
-impl Listener {
+impl Subscriber {
     fn new(address: &str) -> Self {
         let mut client = WireClient::new(address);
         client.run("PSUBSCRIBE __key*__:*");
@@ -33,14 +33,14 @@ impl Listener {
     }
 
     /// Returns the events received so far.
-    fn heard(&mut self) -> Vec<String> {
-        let mut heard = Vec::new();
+    fn drain(&mut self) -> Vec<String> {
+        let mut events = Vec::new();
         let mut reply = self.0.run("PING");
         while reply[1] != "$pong" {
-            heard.push(reply.concat());
+            events.push(reply.concat());
             reply = self.0.receive();
         }
-        heard
+        events
     }
 
     /// Returns the next `count` events.
@@ -49,57 +49,57 @@ impl Listener {
     }
 }
 
-fn every_node_tells_what_redis_tells(groups: u32) {
+fn check_notifications(groups: u32) {
     let Some(redis) = Redis::start() else { return };
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, groups);
-    let mut theirs = (WireClient::new(&redis.address), Listener::new(&redis.address));
-    let mut ours: Vec<(WireClient, Listener)> = cluster
+    let mut theirs = (WireClient::new(&redis.address), Subscriber::new(&redis.address));
+    let mut ours: Vec<(WireClient, Subscriber)> = cluster
         .nodes
         .iter()
         .map(|node| &node.resp)
-        .map(|address| (WireClient::new(address), Listener::new(address)))
+        .map(|address| (WireClient::new(address), Subscriber::new(address)))
         .collect();
 
     let setting = "CONFIG SET notify-keyspace-events KEA";
     assert_eq!(theirs.0.run(setting), ours[0].0.run(setting));
-    let shown = theirs.0.run("CONFIG GET notify-keyspace-events");
+    let config = theirs.0.run("CONFIG GET notify-keyspace-events");
     for (client, _) in &mut ours {
         until("the setting", || {
-            (client.run("CONFIG GET notify-keyspace-events") == shown).then_some(())
+            (client.run("CONFIG GET notify-keyspace-events") == config).then_some(())
         });
     }
-    for (place, command) in COMMANDS.lines().enumerate() {
+    for (index, command) in COMMANDS.lines().enumerate() {
         theirs.0.run(command);
-        let expected = theirs.1.heard();
-        ours[place % 3].0.run(command);
-        for (node, (_, listener)) in ours.iter_mut().enumerate() {
-            assert_eq!(listener.next(expected.len()), expected, "{command} at node {node}");
+        let expected = theirs.1.drain();
+        ours[index % 3].0.run(command);
+        for (node, (_, subscriber)) in ours.iter_mut().enumerate() {
+            assert_eq!(subscriber.next(expected.len()), expected, "{command} at node {node}");
         }
     }
     // An expiry event must arrive without any further command.
     theirs.0.run("SET short 1 PX 20");
     ours[0].0.run("SET short 1 PX 20");
     let expected = theirs.1.next(6);
-    for (_, listener) in &mut ours {
-        assert_eq!(listener.next(6), expected);
-        assert_eq!(listener.heard(), [""; 0], "no event comes twice");
+    for (_, subscriber) in &mut ours {
+        assert_eq!(subscriber.next(6), expected);
+        assert_eq!(subscriber.drain(), [""; 0], "no event comes twice");
     }
 }
 
 #[test]
-fn every_node_of_one_group_tells_what_redis_tells() {
-    every_node_tells_what_redis_tells(1);
+fn notifications_match_redis_in_one_group() {
+    check_notifications(1);
 }
 
 #[test]
-fn every_node_of_several_groups_tells_what_redis_tells() {
-    every_node_tells_what_redis_tells(3);
+fn notifications_match_redis_when_sharded() {
+    check_notifications(3);
 }
 
 #[test]
-fn the_latest_setting_survives_a_restart_of_all_nodes() {
-    let (_root, dir) = folder();
+fn setting_survives_full_restart() {
+    let (_root, dir) = temp_dir();
     let name = "notify-keyspace-events";
     // Each case: the configured value at startup, the value expected in effect, and the value that
     // a client then sets.
@@ -107,8 +107,8 @@ fn the_latest_setting_survives_a_restart_of_all_nodes() {
         let settings = [("KONTIKI_NOTIFY_KEYSPACE_EVENTS", configured)];
         let cluster = Cluster::with_settings(3, &dir, 1, &settings);
         for node in 0..3 {
-            let shown = cluster.client(node).text(&["CONFIG", "GET", name]);
-            assert_eq!(shown, format!("{name}\n{in_effect}"));
+            let config = cluster.client(node).text(&["CONFIG", "GET", name]);
+            assert_eq!(config, format!("{name}\n{in_effect}"));
         }
         cluster.client(0).text(&["CONFIG", "SET", name, set]);
         for node in 0..3 {

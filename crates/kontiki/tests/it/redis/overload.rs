@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_client::blocking::Client as Native;
 use kontiki_client::{Compare, Op, Options, Version};
 
-use crate::support::{Client, Cluster, Release, folder, kontiki, until};
+use crate::support::{Client, Cluster, Release, kontiki, temp_dir, until};
 
 const USERS: &[u8] = b"\xffdb\xfe\xfd\x10users";
 
@@ -25,39 +25,39 @@ fn exec(client: &mut Client, marker: &str, command: &[&str], times: usize) -> Re
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(result: Result<T, String>, limit: &str) {
-    let error = result.expect_err("a refusal");
+fn assert_rejected<T: std::fmt::Debug>(result: Result<T, String>, limit: &str) {
+    let error = result.expect_err("an error");
     assert!(error.contains(limit), "{error}");
 }
 
 #[test]
-fn what_exceeds_a_budget_fails_as_a_whole_in_every_container() {
-    let (_root, dir) = folder();
+fn exceeding_budget_fails_atomically() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let mut client = cluster.client(0);
     client.text(&["SETRANGE", "{a}big", "1048575", "x"]);
     until("cluster version 3", || {
-        let refusal = exec(&mut client, "{a}probe", &["GET", "{a}big"], 200).err()?;
-        refusal.contains("nothing was written").then_some(())
+        let error = exec(&mut client, "{a}probe", &["GET", "{a}big"], 200).err()?;
+        error.contains("nothing was written").then_some(())
     });
     client.text(&["DEL", "{a}probe"]);
 
     // Within one group, and across all three.
     for marker in ["{a}marker", "{b}marker"] {
-        assert_refused(exec(&mut client, marker, &["GET", "{a}big"], 200), "command-bytes-max");
-        assert_refused(exec(&mut client, marker, &["COPY", "{a}big", "{a}#"], 200), "bytes-max");
+        assert_rejected(exec(&mut client, marker, &["GET", "{a}big"], 200), "command-bytes-max");
+        assert_rejected(exec(&mut client, marker, &["COPY", "{a}big", "{a}#"], 200), "bytes-max");
     }
-    let spread = exec(&mut client, "marker", &["SETRANGE", "key#", "1048575", "x"], 40);
-    assert_refused(spread, "transfer-bytes-max");
+    let cross_group = exec(&mut client, "marker", &["SETRANGE", "key#", "1048575", "x"], 40);
+    assert_rejected(cross_group, "transfer-bytes-max");
     let script = "for i = 1, 200 do redis.pcall('COPY', KEYS[1], '{a}' .. i) end";
-    assert_refused(client.run(&["EVAL", script, "1", "{a}big"]), "command-bytes-max");
+    assert_rejected(client.run(&["EVAL", script, "1", "{a}big"]), "command-bytes-max");
     let script = "for _, key in ipairs(KEYS) do redis.call('SETRANGE', key, 5000000, 'x') end";
     let keys = ["{a}1", "{a}2", "{b}1", "{b}2", "{c}1", "{c}2"];
-    let spread = client.run(&[&["EVAL", script, "6"], &keys[..]].concat());
-    assert_refused(spread, "transfer-bytes-max");
+    let cross_group = client.run(&[&["EVAL", script, "6"], &keys[..]].concat());
+    assert_rejected(cross_group, "transfer-bytes-max");
     let operands = vec!["{a}big"; 20_000];
-    assert_refused(client.run(&[&["BITOP", "OR", "{b}to"], &operands[..]].concat()), "work-max");
-    assert_refused(client.run(&[&["MGET"], &operands[..]].concat()), "bytes-max");
+    assert_rejected(client.run(&[&["BITOP", "OR", "{b}to"], &operands[..]].concat()), "work-max");
+    assert_rejected(client.run(&[&["MGET"], &operands[..]].concat()), "bytes-max");
 
     // Nothing was written, and no key is left locked.
     assert_eq!(client.text(&["DBSIZE"]), "1");
@@ -65,46 +65,46 @@ fn what_exceeds_a_budget_fails_as_a_whole_in_every_container() {
 }
 
 #[test]
-fn no_port_reaches_reserved_or_overlong_keys() {
-    let (_root, dir) = folder();
-    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+fn rejects_reserved_and_overlong_keys_on_every_port() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
     let mut client = cluster.client(0);
     client.text(&["ACL", "SETUSER", "app", "on", ">secret", "~*", "+@all"]);
     let script = r"return redis.call('GET', '\255db\254\253\16users')";
-    assert_refused(client.run(&["EVAL", script, "0"]), "reserved");
+    assert_rejected(client.run(&["EVAL", script, "0"]), "reserved");
     let long = "k".repeat(62_000);
     let script = "return redis.call('SET', ARGV[1], 1)";
-    assert_refused(client.run(&["EVAL", script, "0", &long]), "limit of 60000");
-    assert_refused(client.run(&["WATCH", &long]), "limit of 60000");
+    assert_rejected(client.run(&["EVAL", script, "0", &long]), "limit of 60000");
+    assert_rejected(client.run(&["WATCH", &long]), "limit of 60000");
 
     let native = Native::connect([&cluster.nodes[0].grpc], Options::default()).expect("a client");
     let (users, value) = (Bytes::from_static(USERS), Bytes::from_static(b"x"));
     let set = |key: &Bytes| Op::Set { key: key.clone(), value: value.clone() };
     let compare = Compare { key: users.clone(), version: Version::ABSENT };
-    let refusals = [
+    let errors = [
         native.get(users.clone()).err(),
         native.set(users.clone(), value.clone()).err(),
         native.delete(users.clone()).err(),
         native.batch([set(&users)]).err(),
         native.transaction([compare], [set(&value)]).err(),
     ];
-    for refusal in refusals {
-        assert!(refusal.expect("a refusal").to_string().contains("reserved"));
+    for error in errors {
+        assert!(error.expect("an error").to_string().contains("reserved"));
     }
     assert!(native.batch([set(&long.into())]).is_err());
     assert_eq!(client.text(&["AUTH", "app", "secret"]), "OK");
 }
 
 #[test]
-fn a_store_that_the_last_release_left_in_a_crash_loop_starts_with_all_its_data() {
+fn recovers_from_crash_loop_of_last_release() {
     let Some(released) = Release::Second.program() else { return };
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let data = dir.join("data");
     let (overlong, fatal) = ("k".repeat(62_000), "k".repeat(70_000));
     let script =
         "redis.call('INCR', '{a}runs'); return redis.call('SET', '{a}' .. ARGV[1], 'kept')";
 
-    let cluster = Cluster::by(Command::new(released), 1, &data, &dir, 1);
+    let cluster = Cluster::with_program(Command::new(released), 1, &data, &dir, 1);
     let mut client = cluster.client(0);
     assert_eq!(client.text(&["EVAL", script, "0", &overlong]), "OK");
     assert!(!matches!(client.try_run(&["EVAL", script, "0", &fatal]), Ok(Ok(_))));
@@ -117,12 +117,12 @@ fn a_store_that_the_last_release_left_in_a_crash_loop_starts_with_all_its_data()
         assert_eq!(client.text(&["EVAL", read, "0", &overlong]), "kept");
         assert_eq!(client.text(&["DBSIZE"]), "2");
     };
-    let cluster = Cluster::of_nodes(1, &data, &dir, 1);
+    let cluster = Cluster::with_nodes(1, &data, &dir, 1);
     has_data(&cluster);
 
     let (backup, restored) = (dir.join("backup"), dir.join("restored"));
     let run = |command: &mut Command| {
-        let output = command.output().expect("it runs");
+        let output = command.output().expect("run the command");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
     run(Command::new(kontiki())
@@ -135,15 +135,15 @@ fn a_store_that_the_last_release_left_in_a_crash_loop_starts_with_all_its_data()
         .arg(&backup)
         .args(["--nodes", "1", "--groups", "1", "--dir"])
         .arg(&restored));
-    has_data(&Cluster::of_nodes(1, &restored, &dir, 1));
+    has_data(&Cluster::with_nodes(1, &restored, &dir, 1));
 }
 
 #[test]
-fn a_pipeline_of_writes_with_huge_replies_gets_every_reply_once_within_the_output_limit() {
+fn pipelined_huge_write_replies_respect_output_limit() {
     const VALUE_BYTES: usize = 1 << 20;
     const POPS: usize = 150;
-    let (_root, dir) = folder();
-    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
     let (mut client, mut observer) = (cluster.client(0), cluster.client(0));
     let element = |nth: usize| format!("{nth:04}").repeat(VALUE_BYTES / 4);
     for nth in 0..POPS + 1 {
@@ -154,7 +154,7 @@ fn a_pipeline_of_writes_with_huge_replies_gets_every_reply_once_within_the_outpu
         client.text(&["PING"]);
     }
     let pops: String = (0..POPS).map(|nth| format!("LPOP queue{}\r\n", nth % 30)).collect();
-    client.send(pops.as_bytes()).expect("the node reads");
+    client.send(pops.as_bytes()).expect("send");
 
     until("all pops to be applied", || (observer.text(&["DBSIZE"]) == "1").then_some(()));
     let list = observer.text(&["CLIENT", "LIST"]);
@@ -169,32 +169,32 @@ fn a_pipeline_of_writes_with_huge_replies_gets_every_reply_once_within_the_outpu
 }
 
 #[test]
-fn a_script_may_return_nan_even_in_the_log_of_the_last_release() {
+fn replays_nan_script_reply_of_last_release() {
     let Some(released) = Release::Second.program() else { return };
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let data = dir.join("data");
     let script = ["EVAL", "redis.call('INCR', 'runs'); return {double = 0/0}", "0"];
 
-    let cluster = Cluster::by(Command::new(released), 1, &data, &dir, 1);
+    let cluster = Cluster::with_program(Command::new(released), 1, &data, &dir, 1);
     assert!(!matches!(cluster.client(0).try_run(&script), Ok(Ok(_))));
     drop(cluster);
 
-    let cluster = Cluster::of_nodes(1, &data, &dir, 1);
+    let cluster = Cluster::with_nodes(1, &data, &dir, 1);
     let mut client = cluster.client(0);
     assert_eq!(client.text(&script), "nan");
     assert_eq!(client.text(&["GET", "runs"]), "2");
 }
 
 #[test]
-fn a_pipeline_of_huge_reads_gets_every_reply_at_every_node() {
+fn pipelined_huge_reads_all_complete() {
     const VALUE_BYTES: usize = 8_000_000;
     const READS: usize = 70;
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     cluster.client(0).text(&["SETRANGE", "big", &(VALUE_BYTES - 1).to_string(), "x"]);
     for node in 0..3 {
         let mut client = cluster.client(node);
-        client.send("GET big\r\n".repeat(READS).as_bytes()).expect("the node reads");
+        client.send("GET big\r\n".repeat(READS).as_bytes()).expect("send");
         for _ in 0..READS {
             assert_eq!(client.receive().len(), VALUE_BYTES);
         }

@@ -10,31 +10,31 @@ use std::time::Duration;
 use kontiki_testkit::skip::skipped;
 use kontiki_testkit::{http, procfs, resp};
 
-use crate::support::libraries::{INSTALLING, Store, installed, redis_py, scripts};
-use crate::support::{Client, Cluster, LIMIT, Redis, amount, folder, is_full, run, until};
+use crate::support::libraries::{INSTALLING, Store, install_dir, redis_py, scripts_dir};
+use crate::support::{Client, Cluster, Redis, TIMEOUT, is_full, run, scaled, temp_dir, until};
 
 /// Returns the command line of client.js, or `None` if its libraries cannot be installed.
 fn node() -> Option<Vec<String>> {
-    let _one = INSTALLING.lock();
-    let (home, from) = (installed("client-pipelines"), scripts().join("pipelines"));
+    let _guard = INSTALLING.lock();
+    let (home, from) = (install_dir("client-pipelines"), scripts_dir().join("pipelines"));
     for file in ["package.json", "package-lock.json", "client.js"] {
         std::fs::copy(from.join(file), home.join(file)).expect("copied");
     }
     if !home.join("node_modules/redis").exists() {
-        let done = run(Command::new("npm").args(["ci", "--silent"]).current_dir(&home));
-        done.filter(|(done, _)| *done)?;
+        let success = run(Command::new("npm").args(["ci", "--silent"]).current_dir(&home));
+        success.filter(|(success, _)| *success)?;
     }
     Some(vec!["node".to_owned(), home.join("client.js").display().to_string()])
 }
 
-fn pipelines_are_answered_as_by_redis(groups: u32, count: u32) {
+fn check_pipelines(groups: u32, count: u32) {
     let Some(redis) = Redis::start() else { return };
     let (Some(node), Some(python)) = (node(), redis_py("client")) else {
         return skipped("redis-py, ioredis or node-redis cannot be installed");
     };
     let store = Store::with_memory(groups, "512MiB");
     let mut command = Command::new(python.get_program());
-    command.arg(scripts().join("pipelines/pipelines.py"));
+    command.arg(scripts_dir().join("pipelines/pipelines.py"));
     command
         .args(["--redis", &redis.server.address().port().to_string(), "--ports"])
         .args(&store.ports);
@@ -43,25 +43,24 @@ fn pipelines_are_answered_as_by_redis(groups: u32, count: u32) {
         Ok(seed) => command.args(["--count", "1", "--seed", &seed]),
         Err(_) => command.args(["--count", &count.to_string()]),
     };
-    let (done, said) = run(&mut command).expect("it was installed");
-    println!("{said}");
-    assert!(done, "{groups} groups: {said}");
+    let (success, output) = run(&mut command).expect("an installed program");
+    println!("{output}");
+    assert!(success, "{groups} groups: {output}");
 }
 
 #[test]
-fn pipelines_are_answered_as_by_redis_in_one_group() {
-    pipelines_are_answered_as_by_redis(1, if is_full() { 5000 } else { 150 });
+fn pipelines_match_redis_in_one_group() {
+    check_pipelines(1, if is_full() { 5000 } else { 150 });
 }
 
 #[test]
-fn pipelines_are_answered_as_by_redis_in_several_groups() {
-    pipelines_are_answered_as_by_redis(3, if is_full() { 5000 } else { 150 });
+fn pipelines_match_redis_when_sharded() {
+    check_pipelines(3, if is_full() { 5000 } else { 150 });
 }
 
 /// Pipelines `commands`, and returns the first line of each reply.
 fn replies_to(address: &str, commands: &[Vec<Vec<u8>>]) -> Vec<String> {
-    let mut reader =
-        resp::Client::connect_with(address, Duration::from_secs(60)).expect("it listens");
+    let mut reader = resp::Client::connect_with(address, Duration::from_secs(60)).expect("connect");
     let mut writer = reader.try_clone().expect("a socket");
     std::thread::scope(|scope| {
         scope.spawn(move || commands.iter().for_each(|args| writer.send(args).expect("sent")));
@@ -70,18 +69,18 @@ fn replies_to(address: &str, commands: &[Vec<Vec<u8>>]) -> Vec<String> {
 }
 
 fn frames_dropped(address: &str) -> String {
-    let page = http::get(address, "/metrics", LIMIT).expect("the metrics").body;
+    let page = http::get(address, "/metrics", TIMEOUT).expect("the metrics").body;
     let line = page.lines().find(|line| line.starts_with("kontiki_frames_dropped_total"));
     line.expect("the metric").to_owned()
 }
 
 #[test]
-fn clients_that_write_fast_are_read_more_slowly_and_see_no_error() {
+fn fast_writers_get_backpressure_without_errors() {
     let store = Store::with_memory(1, "512MiB");
     let value = vec![b'v'; 100_000];
     let sets = |client: usize| -> Vec<Vec<Vec<u8>>> {
         let key = |number| format!("{client}:{number}").into_bytes();
-        (0..amount(600, 100)).map(|at| vec![b"SET".to_vec(), key(at), value.clone()]).collect()
+        (0..scaled(600, 100)).map(|at| vec![b"SET".to_vec(), key(at), value.clone()]).collect()
     };
     std::thread::scope(|scope| {
         for (client, node) in store.cluster.nodes.iter().enumerate() {
@@ -104,14 +103,14 @@ fn clients_that_write_fast_are_read_more_slowly_and_see_no_error() {
 }
 
 #[test]
-fn writes_on_many_slots_follow_each_other_though_the_leader_is_killed() {
+fn multi_slot_writes_keep_order_across_failover() {
     const BOTH: &str =
         "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.call('RPUSH', KEYS[2], ARGV[1])";
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
     let leader = cluster.leader(0, 1);
-    let other = &cluster.nodes[(leader + 1) % 3].resp;
-    let count = amount(50_000, 10_000);
+    let follower = &cluster.nodes[(leader + 1) % 3].resp;
+    let count = scaled(50_000, 10_000);
     let command = |number: usize| match number % 4 {
         // Mix single-slot writes with scripts that span slots.
         0 => vec!["RPUSH".to_owned(), "a".to_owned(), number.to_string()],
@@ -121,8 +120,8 @@ fn writes_on_many_slots_follow_each_other_though_the_leader_is_killed() {
     let commands: Vec<Vec<Vec<u8>>> = commands.map(Iterator::collect).collect();
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let mut client = Client::new(other);
-            until("a quarter of them", || {
+            let mut client = Client::new(follower);
+            until("a quarter of the writes", || {
                 let length: usize = client.text(&["LLEN", "a"]).parse().ok()?;
                 (length > count / 4).then_some(())
             });
@@ -130,7 +129,7 @@ fn writes_on_many_slots_follow_each_other_though_the_leader_is_killed() {
         });
 
         let (mut in_a, mut in_b) = (0, 0);
-        for (number, reply) in replies_to(other, &commands).into_iter().enumerate() {
+        for (number, reply) in replies_to(follower, &commands).into_iter().enumerate() {
             in_a += 1;
             in_b += usize::from(number % 4 > 0);
             let expected = if number % 4 == 0 { in_a } else { in_b };
@@ -140,9 +139,9 @@ fn writes_on_many_slots_follow_each_other_though_the_leader_is_killed() {
 }
 
 #[test]
-fn a_slow_script_keeps_its_place_in_a_pipeline_of_quick_ones() {
+fn slow_script_keeps_pipeline_order() {
     const SCRIPT: &str = "for _ = 1, ARGV[1] do end return redis.call('INCR', KEYS[1])";
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
     let follower = &cluster.nodes[(cluster.leader(0, 1) + 1) % 3].resp;
     let command = |number: usize| {
@@ -158,9 +157,9 @@ fn a_slow_script_keeps_its_place_in_a_pipeline_of_quick_ones() {
 
 /// Large reads are offloaded to other threads, where they must not pile up unread replies.
 #[test]
-fn large_replies_that_nobody_reads_are_not_made() {
+fn unread_large_replies_use_bounded_memory() {
     const MEMBERS: usize = 100_000;
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 1);
     let node = &cluster.nodes[0];
     let mut client = cluster.client(0);

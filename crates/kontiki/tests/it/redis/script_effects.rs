@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crate::support::{Client, Cluster, folder, until};
+use crate::support::{Client, Cluster, temp_dir, until};
 
 /// Keys of the first and of the last of three groups.
 const FIRST: &str = "{b}key";
@@ -17,9 +17,9 @@ fn exec(client: &mut Client, commands: &[&[&str]]) -> bool {
     client.run(&["EXEC"]).expect("no error").is_some_and(|replies| replies != "-1")
 }
 
-fn watch_protects_a_transaction_with_a_script(groups: u32) {
+fn check_watch_with_scripts(groups: u32) {
     const SET: &str = "return redis.call('SET', KEYS[1], ARGV[1])";
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, groups);
     cluster.client(0).text(&["SET", FIRST, "0"]);
     let increment = |number: usize| {
@@ -45,44 +45,44 @@ fn watch_protects_a_transaction_with_a_script(groups: u32) {
 
 #[test]
 fn watch_protects_scripts_in_one_group() {
-    watch_protects_a_transaction_with_a_script(1);
+    check_watch_with_scripts(1);
 }
 
 #[test]
 fn watch_protects_scripts_in_three_groups() {
-    watch_protects_a_transaction_with_a_script(3);
+    check_watch_with_scripts(3);
 }
 
 #[test]
-fn a_retried_script_publishes_and_is_counted_once() {
+fn retried_script_publishes_and_counts_once() {
     const RUNS: usize = 12;
     const SCRIPT: &str =
         "local n = redis.call('INCRBY', KEYS[1], 1) redis.call('PUBLISH', 'news', n) return n";
-    let (_root, dir) = folder();
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let mut subscriber = cluster.client(1);
     subscriber.text(&["SUBSCRIBE", "news"]);
-    let is_over = AtomicBool::new(false);
-    let mut answered: Vec<String> = thread::scope(|scope| {
+    let is_done = AtomicBool::new(false);
+    let mut replies: Vec<String> = thread::scope(|scope| {
         // Keeps the script's key locked most of the time. Bounded, so that the scripts cannot starve.
         scope.spawn(|| {
             let mut client = cluster.client(2);
-            for _ in (0..200).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+            for _ in (0..200).take_while(|_| !is_done.load(Ordering::Relaxed)) {
                 exec(&mut client, &[&["INCR", FIRST], &["INCR", LAST]]);
             }
         });
         let mut client = cluster.client(0);
-        let answered = (0..RUNS).map(|_| client.text(&["EVAL", SCRIPT, "1", FIRST])).collect();
-        is_over.store(true, Ordering::Relaxed);
-        answered
+        let replies = (0..RUNS).map(|_| client.text(&["EVAL", SCRIPT, "1", FIRST])).collect();
+        is_done.store(true, Ordering::Relaxed);
+        replies
     });
     // Sent through the same leader, so it is ordered after the other messages.
     cluster.client(0).text(&["EVAL", "return redis.call('PUBLISH', 'news', 'end')", "1", FIRST]);
     let next = || subscriber.receive().lines().last().map(str::to_owned);
     let mut published: Vec<_> = std::iter::from_fn(next).take_while(|last| last != "end").collect();
     published.sort();
-    answered.sort();
-    assert_eq!(published, answered);
+    replies.sort();
+    assert_eq!(published, replies);
 
     let calls = |node| -> Option<usize> {
         let info = cluster.client(node).text(&["INFO", "commandstats"]);

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::thread;
 
-use crate::support::{Client, Cluster, folder, kontiki, until};
+use crate::support::{Client, Cluster, kontiki, temp_dir, until};
 
 const MEMORY_BYTES: u64 = 128 << 20;
 
@@ -12,7 +12,7 @@ const MEMORY_BYTES: u64 = 128 << 20;
 fn node(dir: &Path, groups: u32) -> Cluster {
     let mut program = Command::new(kontiki());
     program.env("KONTIKI_MEMORY", MEMORY_BYTES.to_string());
-    Cluster::by(program, 1, &dir.join("data"), dir, groups)
+    Cluster::with_program(program, 1, &dir.join("data"), dir, groups)
 }
 
 fn peak_bytes(client: &mut Client) -> Option<u64> {
@@ -21,7 +21,7 @@ fn peak_bytes(client: &mut Client) -> Option<u64> {
 }
 
 /// Runs the scripts concurrently, each on its own connection, and returns their replies.
-fn run_together(cluster: &Cluster, scripts: &[String]) -> Vec<Result<Option<String>, String>> {
+fn run_concurrently(cluster: &Cluster, scripts: &[String]) -> Vec<Result<Option<String>, String>> {
     thread::scope(|scope| {
         let start = |(number, script): (usize, &String)| {
             let (mut client, script) = (cluster.client(0), script.clone());
@@ -33,8 +33,8 @@ fn run_together(cluster: &Cluster, scripts: &[String]) -> Vec<Result<Option<Stri
 }
 
 #[test]
-fn greedy_scripts_fail_without_effect_and_the_node_stays_within_its_memory() {
-    let (_root, dir) = folder();
+fn script_memory_limit_aborts_without_effect() {
+    let (_root, dir) = temp_dir();
     let cluster = node(&dir, 3);
     let scripts = [
         "return t",
@@ -54,12 +54,12 @@ fn greedy_scripts_fail_without_effect_and_the_node_stays_within_its_memory() {
         )
     });
     // Which limit a script hits first depends on the others.
-    for (script, reply) in scripts.iter().zip(run_together(&cluster, &scripts)) {
+    for (script, reply) in scripts.iter().zip(run_concurrently(&cluster, &scripts)) {
         assert!(reply.is_err(), "{script}");
     }
     let mut client = cluster.client(0);
-    let refusal = client.run(&["EVAL", &scripts[0], "1", "key0"]).expect_err("too large");
-    assert!(refusal.contains("a script may use at most 50331648 bytes"), "{refusal}");
+    let error = client.run(&["EVAL", &scripts[0], "1", "key0"]).expect_err("too large");
+    assert!(error.contains("a script may use at most 50331648 bytes"), "{error}");
     assert_eq!(client.text(&["DBSIZE"]), "0");
     if let Some(peak) = peak_bytes(&mut client) {
         assert!(peak < MEMORY_BYTES * 3 / 2, "{} MiB", peak >> 20);
@@ -67,19 +67,19 @@ fn greedy_scripts_fail_without_effect_and_the_node_stays_within_its_memory() {
 }
 
 #[test]
-fn scripts_that_do_not_fit_together_take_turns() {
-    let (_root, dir) = folder();
+fn scripts_queue_for_shared_memory() {
+    let (_root, dir) = temp_dir();
     let cluster = node(&dir, 1);
     let script = "local s, t = string.rep('x', 2^20), {}
                   for i = 1, 30 do t[i] = s .. i end
                   return redis.call('incr', KEYS[1])";
-    let replies = run_together(&cluster, &vec![script.to_owned(); 4]);
+    let replies = run_concurrently(&cluster, &vec![script.to_owned(); 4]);
     assert_eq!(replies, vec![Ok(Some("1".to_owned())); 4]);
 }
 
 #[test]
-fn a_long_library_call_blocks_neither_other_scripts_nor_script_kill() {
-    let (_root, dir) = folder();
+fn long_library_call_can_be_killed() {
+    let (_root, dir) = temp_dir();
     let cluster = node(&dir, 1);
     let (mut victim, mut other) = (cluster.client(0), cluster.client(0));
     for script in [
@@ -93,8 +93,8 @@ fn a_long_library_call_blocks_neither_other_scripts_nor_script_kill() {
                 assert_eq!(other.text(&["EVAL", "return 1", "0"]), "1");
                 other.run(&["SCRIPT", "KILL"]).ok()
             });
-            let refusal = running.join().expect("no panic").expect_err("killed");
-            assert!(refusal.starts_with("ERR Script killed by user"), "{script}: {refusal}");
+            let error = running.join().expect("no panic").expect_err("killed");
+            assert!(error.starts_with("ERR Script killed by user"), "{script}: {error}");
         });
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use crate::support::{Client, Cluster, Redis, WireClient, folder, until};
+use crate::support::{Client, Cluster, Redis, WireClient, temp_dir, until};
 
 /// Commands that run in order on one connection.
 const COMMANDS: &str = "ACL WHOAMI
@@ -91,10 +91,10 @@ ACL GENPASS 0
 ACL CAT nosuch";
 
 #[test]
-fn users_are_as_in_redis() {
+fn acl_commands_match_redis() {
     let Some(redis) = Redis::start() else { return };
-    let (_root, dir) = folder();
-    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
     let mut theirs = WireClient::new(&redis.address);
     let mut ours = WireClient::new(&cluster.nodes[0].resp);
     for command in COMMANDS.lines() {
@@ -113,8 +113,8 @@ fn users_are_as_in_redis() {
 }
 
 #[test]
-fn what_a_user_may_do_is_known_at_every_node_at_once_and_stays() {
-    let (_root, dir) = folder();
+fn acl_changes_are_replicated_and_durable() {
+    let (_root, dir) = temp_dir();
     let cluster = Cluster::up(&dir, 3);
     let mut admin = cluster.client(0);
     let as_ann = |cluster: &Cluster, node: usize| {
@@ -123,7 +123,7 @@ fn what_a_user_may_do_is_known_at_every_node_at_once_and_stays() {
         client
     };
     let hello = |client: &mut Client| client.run(&["HELLO", "3", "AUTH", "ann", "secret"]);
-    assert!(hello(&mut cluster.client(1)).expect_err("nobody").contains("WRONGPASS"));
+    assert!(hello(&mut cluster.client(1)).expect_err("an unknown user").contains("WRONGPASS"));
     for rule in ["on", ">secret", "+@all", "-@admin", "~a:*", "&*"] {
         assert_eq!(admin.text(&["ACL", "SETUSER", "ann", rule]), "OK");
     }
@@ -135,21 +135,24 @@ fn what_a_user_may_do_is_known_at_every_node_at_once_and_stays() {
             let key = format!("a:{key}");
             assert_eq!(client.text(&["SET", &key, "x"]), "OK");
             let foreign = "return redis.call('GET', 'b:' .. ARGV[1])";
-            let refusal = client.run(&["EVAL", foreign, "1", &key, &key]);
-            assert!(refusal.expect_err("a key of others").contains("can't access"));
+            let error = client.run(&["EVAL", foreign, "1", &key, &key]);
+            assert!(error.expect_err("a forbidden key").contains("can't access"));
         }
-        assert!(client.run(&["GET", "b:1"]).expect_err("a key of others").contains("NOPERM"));
+        assert!(client.run(&["GET", "b:1"]).expect_err("a forbidden key").contains("NOPERM"));
     }
     assert_eq!(admin.text(&["ACL", "SETUSER", "ann", "-set"]), "OK");
     for client in &mut others {
-        until("a refusal", || client.run(&["SET", "a:1", "x"]).err());
+        until("a rejection", || client.run(&["SET", "a:1", "x"]).err());
         assert_eq!(client.text(&["GET", "a:1"]), "x");
     }
     // A subscriber that loses access to its channel is disconnected.
     assert_eq!(others[0].text(&["SUBSCRIBE", "news"]), "subscribe\nnews\n1");
     assert_eq!(admin.text(&["ACL", "SETUSER", "ann", "resetchannels"]), "OK");
-    let ended = others[0].try_receive().expect_err("the end").kind();
-    assert!(matches!(ended, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), "{ended}");
+    let error_kind = others[0].try_receive().expect_err("a disconnect").kind();
+    assert!(
+        matches!(error_kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset),
+        "{error_kind}"
+    );
     cluster.kill_all();
 
     let cluster = Cluster::up(&dir, 3);
@@ -159,9 +162,9 @@ fn what_a_user_may_do_is_known_at_every_node_at_once_and_stays() {
     });
     assert!(client.run(&["SET", "a:1", "x"]).expect_err("a rule").contains("NOPERM"));
     assert_eq!(cluster.client(1).text(&["ACL", "DELUSER", "ann"]), "1");
-    until("the end", || is_closed(&mut client).then_some(()));
-    let refusal = cluster.client(0).run(&["AUTH", "ann", "secret"]);
-    assert!(refusal.expect_err("nobody").contains("WRONGPASS"));
+    until("a disconnect", || is_closed(&mut client).then_some(()));
+    let error = cluster.client(0).run(&["AUTH", "ann", "secret"]);
+    assert!(error.expect_err("an unknown user").contains("WRONGPASS"));
 }
 
 fn is_closed(client: &mut Client) -> bool {
@@ -169,10 +172,10 @@ fn is_closed(client: &mut Client) -> bool {
 }
 
 #[test]
-fn exec_checks_rights_again_as_redis_does() {
+fn exec_rechecks_permissions() {
     let Some(redis) = Redis::start() else { return };
-    let (_root, dir) = folder();
-    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 3);
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 3);
     let replies = |address: &str, change: &str| {
         let (mut admin, mut user) = (WireClient::new(address), WireClient::new(address));
         admin.run("ACL SETUSER ann reset on nopass +@all ~* &*");
@@ -196,9 +199,9 @@ fn exec_checks_rights_again_as_redis_does() {
 }
 
 #[test]
-fn the_last_store_option_counts_in_the_selected_database() {
-    let (_root, dir) = folder();
-    let cluster = Cluster::of_nodes(1, &dir.join("data"), &dir, 1);
+fn last_store_option_wins_in_selected_database() {
+    let (_root, dir) = temp_dir();
+    let cluster = Cluster::with_nodes(1, &dir.join("data"), &dir, 1);
     let mut client = cluster.client(0);
     let mut run = |line: &str| client.text(&line.split(' ').collect::<Vec<_>>());
     run("SELECT 1");

@@ -5,7 +5,7 @@ use std::io;
 
 use kontiki_testkit::resp::{self, Frame};
 
-use super::{LIMIT, until};
+use super::{TIMEOUT, until};
 
 /// A reply as text: a string, a number, or one line per array element. `None` is a null string, and
 /// `Err` is an error reply.
@@ -21,7 +21,7 @@ impl Client {
 
     /// Connects, or returns `None` if the connection fails.
     pub(crate) fn try_new(address: &str) -> Option<Self> {
-        resp::Client::connect_with(address, LIMIT).ok().map(Self)
+        resp::Client::connect_with(address, TIMEOUT).ok().map(Self)
     }
 
     /// Writes bytes without reading a reply.
@@ -87,7 +87,7 @@ pub(crate) struct WireClient(resp::Client);
 impl WireClient {
     /// Connects, retrying until the server listens.
     pub(crate) fn new(address: &str) -> Self {
-        Self(until("a connection", || resp::Client::connect_with(address, LIMIT).ok()))
+        Self(until("a connection", || resp::Client::connect_with(address, TIMEOUT).ok()))
     }
 
     /// Runs a command whose arguments are separated by spaces.

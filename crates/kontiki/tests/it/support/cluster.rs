@@ -22,11 +22,11 @@ impl Cluster {
 
     /// Like [`Cluster::up`], with separate directories for the data and the log.
     pub(crate) fn up_in(data: &Path, dir: &Path, groups: u32) -> Self {
-        Self::of_nodes(3, data, dir, groups)
+        Self::with_nodes(3, data, dir, groups)
     }
 
-    pub(crate) fn of_nodes(count: usize, data: &Path, dir: &Path, groups: u32) -> Self {
-        Self::by(Command::new(kontiki()), count, data, dir, groups)
+    pub(crate) fn with_nodes(count: usize, data: &Path, dir: &Path, groups: u32) -> Self {
+        Self::with_program(Command::new(kontiki()), count, data, dir, groups)
     }
 
     /// Starts `count` nodes like [`Cluster::up`], with settings from the environment.
@@ -38,18 +38,18 @@ impl Cluster {
     ) -> Self {
         let mut program = Command::new(kontiki());
         program.envs(settings.iter().copied());
-        Self::by(program, count, &dir.join("data"), dir, groups)
+        Self::with_program(program, count, &dir.join("data"), dir, groups)
     }
 
     /// Like [`Cluster::up`], with a limit on open files.
-    pub(crate) fn with_files(files: usize, dir: &Path, groups: u32) -> Self {
+    pub(crate) fn with_file_limit(files: usize, dir: &Path, groups: u32) -> Self {
         let mut program = Command::new("bash");
         program.args(["-c", &format!("ulimit -n {files}; exec \"$0\" \"$@\"")]).arg(kontiki());
-        Self::by(program, 3, &dir.join("data"), dir, groups)
+        Self::with_program(program, 3, &dir.join("data"), dir, groups)
     }
 
     /// Starts the cluster through a wrapper program that takes the arguments of `kontiki`.
-    pub(crate) fn by(
+    pub(crate) fn with_program(
         mut program: Command,
         count: usize,
         data: &Path,
@@ -62,7 +62,9 @@ impl Cluster {
             .arg(data)
             .stdin(Stdio::null());
         let logs = Logs::redirect_to(&mut program, &dir.join("stdout"), &dir.join("log"));
-        let up = Process::spawn(&mut program).expect("it starts").with_logs(logs.expect("a log"));
+        let up = Process::spawn(&mut program)
+            .expect("spawn the process")
+            .with_logs(logs.expect("a log"));
         let processes = LocalCluster::launch(up.with_drop_signal("TERM"));
         assert_eq!(processes.nodes.len(), count);
         Self { nodes: processes.nodes.clone(), processes }
@@ -82,14 +84,14 @@ impl Cluster {
         Client::new(&self.nodes[node].resp)
     }
 
-    /// Runs a `kontiki cluster` command against the node at index `by`.
-    pub(crate) fn cluster(&self, by: usize, arguments: &[&str]) -> String {
+    /// Runs a `kontiki cluster` command against the node at index `via`.
+    pub(crate) fn cluster(&self, via: usize, arguments: &[&str]) -> String {
         let output = Command::new(kontiki())
             .arg("cluster")
             .args(arguments)
-            .args(["--addr", &self.nodes[by].grpc])
+            .args(["--addr", &self.nodes[via].grpc])
             .output()
-            .expect("it runs");
+            .expect("run the command");
         let (out, err) =
             (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
         assert!(output.status.success(), "{arguments:?}: {err}");
@@ -97,11 +99,11 @@ impl Cluster {
     }
 
     /// Returns the index of the node that leads a group.
-    pub(crate) fn leader(&self, by: usize, group: u32) -> usize {
-        let begins = format!("group {group}  leader node ");
+    pub(crate) fn leader(&self, via: usize, group: u32) -> usize {
+        let prefix = format!("group {group}  leader node ");
         until("a leader", || {
-            let status = self.cluster(by, &["status"]);
-            let line = status.lines().find_map(|line| line.strip_prefix(&begins))?;
+            let status = self.cluster(via, &["status"]);
+            let line = status.lines().find_map(|line| line.strip_prefix(&prefix))?;
             let id: usize = line.split_whitespace().next()?.parse().ok()?;
             Some(id - 1)
         })

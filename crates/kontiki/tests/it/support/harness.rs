@@ -13,7 +13,7 @@ pub(crate) fn is_full() -> bool {
     std::env::var_os("KONTIKI_ACCEPTANCE").is_some_and(|form| form == "full")
 }
 
-pub(crate) fn amount<T>(full: T, small: T) -> T {
+pub(crate) fn scaled<T>(full: T, small: T) -> T {
     if is_full() { full } else { small }
 }
 
@@ -37,8 +37,8 @@ pub(crate) fn golden(name: &str) -> PathBuf {
 pub(crate) fn run(command: &mut Command) -> Option<(bool, String)> {
     let output = match command.stdin(Stdio::null()).output() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return None,
-        output => output.expect("it runs"),
+        output => output.expect("run the command"),
     };
-    let said = [output.stdout, output.stderr].concat();
-    Some((output.status.success(), String::from_utf8_lossy(&said).into_owned()))
+    let stdout = [output.stdout, output.stderr].concat();
+    Some((output.status.success(), String::from_utf8_lossy(&stdout).into_owned()))
 }

@@ -12,7 +12,7 @@ use kontiki_testkit::process::Process;
 use kontiki_testkit::wait;
 use tempfile::TempDir;
 
-use super::{Client, folder, kontiki, run};
+use super::{Client, kontiki, run, temp_dir};
 
 /// A three-node cluster in a directory of its own, killed on drop.
 pub(crate) struct Store {
@@ -28,7 +28,7 @@ impl Store {
     }
 
     pub(crate) fn with_memory(groups: u32, memory: &str) -> Self {
-        let (root, dir) = folder();
+        let (root, dir) = temp_dir();
         let mut command = Command::new(kontiki());
         command.args(["up", "--base-port", "0", "--memory", memory]);
         command.args(["--groups", &groups.to_string(), "--dir"]).arg(dir.join("data"));
@@ -57,13 +57,13 @@ impl Store {
         let mut command = Command::new(kontiki());
         command.arg("cluster").args(arguments);
         command.args(["--timeout", "120", "--addr", &self.cluster.nodes[0].grpc]);
-        let (success, output) = run(&mut command).expect("kontiki runs");
+        let (success, output) = run(&mut command).expect("run kontiki");
         assert!(success, "{arguments:?}: {output}");
     }
 }
 
 /// Returns the directory of the client scripts.
-pub(crate) fn scripts() -> PathBuf {
+pub(crate) fn scripts_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/clients")
 }
 
@@ -71,26 +71,26 @@ pub(crate) fn scripts() -> PathBuf {
 pub(crate) static INSTALLING: Mutex<()> = Mutex::new(());
 
 /// Returns a directory that keeps installed packages between runs.
-pub(crate) fn installed(name: &str) -> PathBuf {
+pub(crate) fn install_dir(name: &str) -> PathBuf {
     let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-    std::fs::create_dir_all(&home).expect("a folder");
+    std::fs::create_dir_all(&home).expect("a directory");
     home
 }
 
 pub(crate) fn redis_py(script: &str) -> Option<Command> {
     let mut command = Command::new(python("client-python", "redis-py/requirements.txt")?);
-    command.arg(scripts().join("redis-py").join(format!("{script}.py")));
+    command.arg(scripts_dir().join("redis-py").join(format!("{script}.py")));
     Some(command)
 }
 
 /// Returns the interpreter of a virtual environment with these packages, or `None` if they cannot
 /// be installed.
 pub(crate) fn python(home: &str, requirements: &str) -> Option<PathBuf> {
-    let _one = INSTALLING.lock();
-    let home = installed(home);
+    let _guard = INSTALLING.lock();
+    let home = install_dir(home);
     let python = home.join("bin/python");
-    let requirements = scripts().join(requirements);
-    let install = |command: &mut Command| run(command).is_some_and(|(done, _)| done);
+    let requirements = scripts_dir().join(requirements);
+    let install = |command: &mut Command| run(command).is_some_and(|(success, _)| success);
     if !python.exists() && !install(Command::new("python3").args(["-m", "venv"]).arg(&home)) {
         return None;
     }
@@ -102,15 +102,15 @@ pub(crate) fn python(home: &str, requirements: &str) -> Option<PathBuf> {
 }
 
 pub(crate) fn ioredis(script: &str) -> Option<Command> {
-    let _one = INSTALLING.lock();
-    let home = installed("client-ioredis");
+    let _guard = INSTALLING.lock();
+    let home = install_dir("client-ioredis");
     let script = format!("{script}.js");
     for file in ["package.json", "package-lock.json", &script] {
-        std::fs::copy(scripts().join("ioredis").join(file), home.join(file)).expect("copied");
+        std::fs::copy(scripts_dir().join("ioredis").join(file), home.join(file)).expect("copied");
     }
     if !home.join("node_modules/ioredis").exists() {
-        let done = run(Command::new("npm").args(["ci", "--silent"]).current_dir(&home));
-        done.filter(|(done, _)| *done)?;
+        let success = run(Command::new("npm").args(["ci", "--silent"]).current_dir(&home));
+        success.filter(|(success, _)| *success)?;
     }
     let mut command = Command::new("node");
     command.arg(home.join(script));

@@ -14,25 +14,25 @@ use kontiki_testkit::wait;
 
 pub(crate) use client::{Client, WireClient};
 pub(crate) use cluster::Cluster;
-pub(crate) use harness::{amount, figure, golden, is_full, kontiki, run};
+pub(crate) use harness::{figure, golden, is_full, kontiki, run, scaled};
 pub(crate) use redis::Redis;
 pub(crate) use release::Release;
 
 /// A generous timeout, since the machine may be busy.
-pub(crate) const LIMIT: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Polls `probe` without sleeping until it returns a value. Panics after [`LIMIT`].
+/// Polls `probe` without sleeping until it returns a value. Panics after [`TIMEOUT`].
 #[track_caller]
 pub(crate) fn until<T>(condition: &str, probe: impl FnMut() -> Option<T>) -> T {
-    match wait::poll(LIMIT, Duration::ZERO, probe) {
+    match wait::poll(TIMEOUT, Duration::ZERO, probe) {
         Some(value) => value,
         None => panic!("timed out waiting for {condition}"),
     }
 }
 
 /// Creates a temporary directory, and returns its guard and its path.
-pub(crate) fn folder() -> (tempfile::TempDir, PathBuf) {
-    let root = tempfile::tempdir().expect("a folder");
+pub(crate) fn temp_dir() -> (tempfile::TempDir, PathBuf) {
+    let root = tempfile::tempdir().expect("a directory");
     let path = root.path().to_path_buf();
     (root, path)
 }

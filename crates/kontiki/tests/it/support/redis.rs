@@ -8,14 +8,14 @@ pub(crate) struct Redis {
     pub(crate) server: RedisServer,
     pub(crate) address: String,
     /// The directory that SAVE and BGSAVE write to.
-    pub(crate) folder: TempDir,
+    pub(crate) dir: TempDir,
 }
 
 impl Redis {
     /// Starts the server. If it is not installed, reports the test as skipped and returns `None`.
     pub(crate) fn start() -> Option<Self> {
-        let (folder, path) = super::folder();
+        let (dir, path) = super::temp_dir();
         let server = RedisServer::start(&["--databases", "16", "--dir", &path.to_string_lossy()])?;
-        Some(Self { address: server.address().to_string(), server, folder })
+        Some(Self { address: server.address().to_string(), server, dir })
     }
 }

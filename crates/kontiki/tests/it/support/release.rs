@@ -24,8 +24,8 @@ impl Release {
         let built = || Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("released").join(name);
         let program = std::env::var_os(variable).map_or_else(built, PathBuf::from);
         if !program.exists() {
-            let why = "the releases are not built: cargo xtask released";
-            skipped(why);
+            let reason = "the releases are not built: cargo xtask released";
+            skipped(reason);
             return None;
         }
         Some(program)

@@ -6,9 +6,9 @@ use serde_json::{Value, json};
 use std::io::Write as _;
 use std::path::PathBuf;
 
-use super::{PATIENCE, await_check, key, value, write};
+use super::{TIMEOUT, await_keys, key, value, write_keys};
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::moves::shards::cluster_command_within;
+use crate::acceptance::moves::shards::cluster_command_with_timeout;
 use crate::acceptance::{Context, Skip, wait};
 use crate::program::Program;
 
@@ -36,19 +36,19 @@ pub(super) fn run(context: &Context) -> Result<Value> {
         let mounted = Program::new("mount")
             .args(["-t", "tmpfs", "-o", SIZE, "tmpfs"])
             .args([&path])
-            .finish_within(PATIENCE)?;
+            .run_with_timeout(TIMEOUT)?;
         if !mounted.success {
             return Err(Skip(format!("no file system can be mounted: {}", mounted.stderr)).into());
         }
         mounts.0.push(path);
     }
     let flags = ["--groups", "1", "--log-keep", "256KiB", "--memory", "3MiB"];
-    let mut cluster = Cluster::start_with(context, &flags, &super::SMALL)?;
-    write(&mut cluster.client(0)?, 1)?;
+    let mut cluster = Cluster::start_with(context, &flags, &super::SMALL_SEGMENTS)?;
+    write_keys(&mut cluster.client(0)?, 1)?;
     for path in &mounts.0 {
         fill(&path.join("filler"))?;
     }
-    let refused = wait::until("a write to be refused", PATIENCE, || {
+    let error = wait::until("a write to be rejected", TIMEOUT, || {
         match cluster.client(0)?.call(&["SET", &key(0), &value(0, 2)])? {
             Reply::Error(text) => Ok(Some(text)),
             _ => Ok(None),
@@ -62,32 +62,32 @@ pub(super) fn run(context: &Context) -> Result<Value> {
     }
     let leader = cluster.leader(1)?;
     let next = cluster.nodes()[(leader + 1) % 3].id.to_string();
-    cluster_command_within(context, &cluster, leader, &["transfer", "--to", &next], PATIENCE)?;
+    cluster_command_with_timeout(context, &cluster, leader, &["transfer", "--to", &next], TIMEOUT)?;
     cluster.kill(leader)?;
     cluster.leader((leader + 1) % 3)?;
-    await_check_but_first(&cluster, (leader + 1) % 3)?;
+    await_reads(&cluster, (leader + 1) % 3)?;
     for path in &mounts.0 {
         std::fs::remove_file(path.join("filler"))?;
     }
     // The two surviving nodes must accept writes again without intervention.
     let client = (leader + 1) % 3;
-    wait::until("writes to be taken again", PATIENCE, || {
-        let written = cluster.client(client).and_then(|mut client| write(&mut client, 3));
+    wait::until("writes to succeed again", TIMEOUT, || {
+        let written = cluster.client(client).and_then(|mut client| write_keys(&mut client, 3));
         Ok(written.ok())
     })?;
     cluster.restart(context, leader)?;
-    await_check(&cluster, leader, 3)?;
+    await_keys(&cluster, leader, 3)?;
     cluster.stop()?;
     Ok(json!({
-        "SET": refused,
+        "SET": error,
         "GET": "answered",
         "elections": "leadership handed over, and taken over after a kill",
         "after space returned": "written again without a restart",
     }))
 }
 
-fn await_check_but_first(cluster: &Cluster, node: usize) -> Result<()> {
-    wait::until("reads while full", PATIENCE, || {
+fn await_reads(cluster: &Cluster, node: usize) -> Result<()> {
+    wait::until("reads while full", TIMEOUT, || {
         let Ok(mut client) = cluster.client(node) else { return Ok(None) };
         let reply = client.call(&["GET", &key(1)]);
         Ok(reply.ok().filter(|reply| *reply == Reply::Bulk(value(1, 1).into_bytes())).map(drop))

@@ -4,20 +4,20 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::full_disk::Mounts;
-use super::{PATIENCE, await_check, check_tolerance, without_paths, write};
+use super::{TIMEOUT, await_keys, check_fault_tolerance, strip_paths, write_keys};
 use crate::acceptance::cluster::Cluster;
-use crate::acceptance::{Context, Skip, needs, wait};
+use crate::acceptance::{Context, Skip, require_programs, wait};
 use crate::program::Program;
 
 pub(super) fn run(context: &Context) -> Result<Value> {
-    needs(&["mkfs.ext4", "mount"])?;
+    require_programs(&["mkfs.ext4", "mount"])?;
     let path = context.scratch.join("data/node-2");
     let image = context.scratch.join("node-2.ext4");
     std::fs::create_dir_all(&path)?;
     std::fs::File::create(&image)?.set_len(400 << 20)?;
     Program::new("mkfs.ext4").args(["-q", "-F"]).args([&image]).output()?;
     let mount = || Program::new("mount").args(["-o", "loop"]).args([&image, &path]);
-    let mounted = mount().finish_within(PATIENCE)?;
+    let mounted = mount().run_with_timeout(TIMEOUT)?;
     if !mounted.success {
         return Err(Skip(format!("no file system can be mounted: {}", mounted.stderr)).into());
     }
@@ -25,32 +25,32 @@ pub(super) fn run(context: &Context) -> Result<Value> {
     // `up` only formats empty directories.
     std::fs::remove_dir_all(path.join("lost+found"))?;
     let flags = ["--groups", "1", "--log-keep", "256KiB", "--memory", "3MiB"];
-    let mut cluster = Cluster::start_with(context, &flags, &super::SMALL)?;
-    write(&mut cluster.client(0)?, 1)?;
-    await_check(&cluster, 1, 1)?;
-    Program::new("mount").args(["-o", "remount,abort"]).args([&path]).finish_within(PATIENCE)?;
+    let mut cluster = Cluster::start_with(context, &flags, &super::SMALL_SEGMENTS)?;
+    write_keys(&mut cluster.client(0)?, 1)?;
+    await_keys(&cluster, 1, 1)?;
+    Program::new("mount").args(["-o", "remount,abort"]).args([&path]).run_with_timeout(TIMEOUT)?;
     // The other nodes keep serving.
-    write(&mut cluster.client(0)?, 2)?;
-    cluster.await_end(1)?;
-    let said = std::fs::read_to_string(context.scratch.join("up-1.err"))?;
-    let said = said.lines().rev().find(|line| line.contains("[node 2] error:"));
-    let Some(said) = said else { anyhow::bail!("node 2 has not said why it ended") };
-    let said = without_paths(said, context);
-    let refused = super::refusal(context, &mut cluster, 1)?;
+    write_keys(&mut cluster.client(0)?, 2)?;
+    cluster.await_exit(1)?;
+    let message = std::fs::read_to_string(context.scratch.join("up-1.err"))?;
+    let message = message.lines().rev().find(|line| line.contains("[node 2] error:"));
+    let Some(message) = message else { anyhow::bail!("node 2 logged no error before exiting") };
+    let message = strip_paths(message, context);
+    let error = super::expect_start_failure(context, &mut cluster, 1)?;
     // Repair the file system and restart the node.
-    let unmounted = Program::new("umount").args([&path]).finish_within(PATIENCE)?;
+    let unmounted = Program::new("umount").args([&path]).run_with_timeout(TIMEOUT)?;
     ensure!(unmounted.success, "umount: {}", unmounted.stderr);
-    let _ = Program::new("fsck.ext4").args(["-p"]).args([&image]).finish_within(PATIENCE)?;
-    wait::until("the file system to be mounted again", PATIENCE, || {
-        Ok(mount().finish_within(PATIENCE)?.success.then_some(()))
+    let _ = Program::new("fsck.ext4").args(["-p"]).args([&image]).run_with_timeout(TIMEOUT)?;
+    wait::until("the file system to be mounted again", TIMEOUT, || {
+        Ok(mount().run_with_timeout(TIMEOUT)?.success.then_some(()))
     })?;
     cluster.restart(context, 1)?;
-    check_tolerance(context, &mut cluster, 1, 2)?;
+    check_fault_tolerance(context, &mut cluster, 1, 2)?;
     cluster.stop()?;
     Ok(json!({
-        "the node ends": said,
+        "the node ends": message,
         "the others": "go on",
-        "started on it": refused,
+        "started on it": error,
         "file system mended": "started: all there",
     }))
 }

@@ -7,14 +7,14 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{Reader, Servers, ask, await_read};
+use super::{Reader, Servers, await_read, read_redis};
 use crate::acceptance::Context;
-use crate::acceptance::dataset::{Data, fill_by, key, value};
+use crate::acceptance::dataset::{Dataset, fill_with, key, value};
 use crate::program::{Group, Program};
 
 /// Keys per etcd transaction.
-const KEYS_AT_ONCE: u64 = 64;
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const TXN_KEYS: u64 = 64;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Drops the process groups, which sends SIGKILL and waits for them to exit.
 fn kill_all(groups: &mut Vec<Group>) {
@@ -37,12 +37,12 @@ impl Redis {
 
 impl Servers for Redis {
     fn start(&mut self) -> Result<()> {
-        let started = Program::new("redis-server")
+        let server = Program::new("redis-server")
             .args(["--port", &self.address.port().to_string(), "--bind", "127.0.0.1"])
             .args(["--appendonly", "yes", "--appendfsync", "always", "--save", "", "--dir"])
             .args([&self.directory])
             .spawn_logged(&self.directory.join("server"))?;
-        self.running.push(started);
+        self.running.push(server);
         Ok(())
     }
 
@@ -56,7 +56,7 @@ impl Servers for Redis {
     }
 
     fn reader(&self) -> Reader {
-        ask
+        read_redis
     }
 }
 
@@ -77,9 +77,9 @@ impl Etcd {
     }
 
     /// Writes all keys in batched transactions through the JSON gateway.
-    pub(super) fn fill(&mut self, data: Data) -> Result<()> {
+    pub(super) fn fill(&mut self, data: Dataset) -> Result<()> {
         await_read(self, "nothing-yet", None)?;
-        fill_by(&self.clients, data, write)
+        fill_with(&self.clients, data, write)
     }
 }
 
@@ -91,7 +91,7 @@ impl Servers for Etcd {
         for (node, (client, peer)) in self.clients.iter().zip(&self.peers).enumerate() {
             let (client, peer) = (format!("http://{client}"), format!("http://{peer}"));
             let directory = self.directory.join(format!("n{node}"));
-            let started = Program::new("etcd")
+            let server = Program::new("etcd")
                 .args(["--name", &format!("n{node}"), "--data-dir"])
                 .args([&directory])
                 .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
@@ -99,7 +99,7 @@ impl Servers for Etcd {
                 .args(["--initial-cluster", &cluster.join(","), "--initial-cluster-state", "new"])
                 .args(["--quota-backend-bytes", "8589934592"])
                 .spawn_logged(&directory)?;
-            self.running.push(started);
+            self.running.push(server);
         }
         Ok(())
     }
@@ -118,9 +118,10 @@ impl Servers for Etcd {
     }
 }
 
-fn write(address: SocketAddr, data: Data, own: &[u64]) -> Result<()> {
-    let mut connection = Connection::open(address, ANSWER_MAX).context("cannot connect to etcd")?;
-    for batch in own.chunks(KEYS_AT_ONCE as usize) {
+fn write(address: SocketAddr, data: Dataset, numbers: &[u64]) -> Result<()> {
+    let mut connection =
+        Connection::open(address, RESPONSE_TIMEOUT).context("cannot connect to etcd")?;
+    for batch in numbers.chunks(TXN_KEYS as usize) {
         let puts = batch.iter().map(|&number| {
             let (key, value) = (key(number), value(number, data.value_bytes));
             serde_json::json!({
@@ -128,8 +129,8 @@ fn write(address: SocketAddr, data: Data, own: &[u64]) -> Result<()> {
             })
         });
         let body = serde_json::json!({ "success": puts.collect::<Vec<_>>() }).to_string();
-        let answer = post(&mut connection, "/v3/kv/txn", &body)?;
-        ensure!(answer["succeeded"] == true, "etcd answered {answer}");
+        let response = post(&mut connection, "/v3/kv/txn", &body)?;
+        ensure!(response["succeeded"] == true, "etcd returned {response}");
     }
     Ok(())
 }
@@ -137,10 +138,10 @@ fn write(address: SocketAddr, data: Data, own: &[u64]) -> Result<()> {
 /// Reads a key. etcd reads are linearizable by default.
 fn read_etcd(address: SocketAddr, key: &str) -> Option<Vec<u8>> {
     let body = serde_json::json!({ "key": base64(key.as_bytes()) }).to_string();
-    let answer =
-        post(&mut Connection::open(address, ANSWER_MAX).ok()?, "/v3/kv/range", &body).ok()?;
-    answer["header"]["revision"].as_str()?;
-    let value = answer["kvs"][0]["value"].as_str().unwrap_or_default();
+    let response =
+        post(&mut Connection::open(address, RESPONSE_TIMEOUT).ok()?, "/v3/kv/range", &body).ok()?;
+    response["header"]["revision"].as_str()?;
+    let value = response["kvs"][0]["value"].as_str().unwrap_or_default();
     from_base64(value)
 }
 
@@ -159,9 +160,9 @@ fn base64(bytes: &[u8]) -> String {
         let byte = |at: usize| u32::from(chunk.get(at).copied().unwrap_or(0));
         let group = byte(0) << 16 | byte(1) << 8 | byte(2);
         for digit in 0..4 {
-            let is_there = digit <= chunk.len();
+            let has_digit = digit <= chunk.len();
             let at = (group >> (18 - 6 * digit) & 63) as usize;
-            text.push(if is_there { DIGITS[at] as char } else { '=' });
+            text.push(if has_digit { DIGITS[at] as char } else { '=' });
         }
     }
     text
@@ -186,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_is_that_of_rfc_4648() {
+    fn base64_matches_rfc_4648() {
         let known =
             [("", ""), ("f", "Zg=="), ("fo", "Zm8="), ("foo", "Zm9v"), ("foobar", "Zm9vYmFy")];
         for (bytes, text) in known {

@@ -54,9 +54,9 @@ pub(super) const CASES: [(&str, Case); 7] = [
 /// Returns the jobs of all [`Case`]s. Each takes as its parameter a directory for marker files.
 pub(super) fn jobs() -> Jobs {
     CASES.iter().fold(Jobs::new(), |jobs, (name, case)| {
-        jobs.with(name, |marks| {
-            let marks = PathBuf::from(String::from_utf8_lossy(marks).into_owned());
-            Ok(Lab { case: *case, marks })
+        jobs.with(name, |markers| {
+            let markers = PathBuf::from(String::from_utf8_lossy(markers).into_owned());
+            Ok(Lab { case: *case, markers })
         })
     })
 }
@@ -64,7 +64,7 @@ pub(super) fn jobs() -> Jobs {
 #[derive(Clone)]
 struct Lab {
     case: Case,
-    marks: PathBuf,
+    markers: PathBuf,
 }
 
 /// A marker file that exists while this process runs a call.
@@ -72,15 +72,15 @@ struct Presence(PathBuf);
 
 impl Presence {
     /// Creates the marker, and returns it with the number of processes in the same kind of call.
-    fn enter(marks: &Path, what: &str) -> (Self, usize) {
-        let own = marks.join(format!("{what}-{}", std::process::id()));
-        fs::write(&own, "").expect("a mark");
+    fn enter(markers: &Path, phase: &str) -> (Self, usize) {
+        let marker = markers.join(format!("{phase}-{}", std::process::id()));
+        fs::write(&marker, "").expect("a mark");
         sleep(Duration::from_millis(500));
-        let entries = fs::read_dir(marks).expect("the marks");
+        let entries = fs::read_dir(markers).expect("the marks");
         let names = entries.map(|entry| entry.expect("a mark").file_name());
-        let live = names.filter(|name| name.to_string_lossy().starts_with(what)).count();
+        let live = names.filter(|name| name.to_string_lossy().starts_with(phase)).count();
         sleep(Duration::from_millis(500));
-        (Self(own), live)
+        (Self(marker), live)
     }
 }
 
@@ -91,7 +91,7 @@ impl Drop for Presence {
 }
 
 /// Exits the process in a third of the calls, and stalls for up to ten seconds in another third.
-fn accident() {
+fn crash_or_stall() {
     match random(3) {
         0 => exit(1),
         1 => sleep(Duration::from_millis(random(10_000))),
@@ -106,7 +106,7 @@ impl Mapper for Lab {
         let process = std::process::id();
         match self.case {
             Case::MapTiming => {
-                let (_here, live) = Presence::enter(&self.marks, "map");
+                let (_presence, live) = Presence::enter(&self.markers, "map");
                 out.emit(format!("process-{process}").as_bytes(), b"1");
                 out.emit(format!("parallel-{process}").as_bytes(), live.to_string().as_bytes());
             }
@@ -117,7 +117,7 @@ impl Mapper for Lab {
             }
             Case::JobCount | Case::LongMap => {
                 let mark = format!("ran-{name}-{process}-{}", random(u64::MAX));
-                fs::write(self.marks.join(mark), "").map_err(|error| error.to_string())?;
+                fs::write(self.markers.join(mark), "").map_err(|error| error.to_string())?;
                 sleep(match self.case {
                     Case::LongMap => Duration::from_secs(11),
                     _ => Duration::from_millis(2000 + random(3000)),
@@ -127,7 +127,7 @@ impl Mapper for Lab {
             Case::EarlyExit => out.emit(name.as_bytes(), b"1"),
             Case::Crash | Case::NoCrash => {
                 if self.case == Case::Crash {
-                    accident();
+                    crash_or_stall();
                 }
                 out.emit(b"a", name.as_bytes());
                 out.emit(b"b", name.len().to_string().as_bytes());
@@ -153,18 +153,18 @@ impl Reducer for Lab {
         all.sort();
         match self.case {
             Case::ReduceTiming => {
-                let (_here, live) = Presence::enter(&self.marks, "reduce");
+                let (_presence, live) = Presence::enter(&self.markers, "reduce");
                 return out.emit_number(key, live as u64);
             }
             Case::JobCount | Case::LongMap => {
-                let marks =
-                    fs::read_dir(&self.marks).map_err(|error| UserError(error.to_string()))?;
-                return out.emit_number(key, marks.count() as u64);
+                let markers =
+                    fs::read_dir(&self.markers).map_err(|error| UserError(error.to_string()))?;
+                return out.emit_number(key, markers.count() as u64);
             }
             Case::EarlyExit if key.ends_with(b"3") || key.ends_with(b"5") => {
                 sleep(Duration::from_secs(3));
             }
-            Case::Crash => accident(),
+            Case::Crash => crash_or_stall(),
             Case::MapTiming | Case::NoCrash | Case::EarlyExit => {}
         }
         out.emit(key, &all.join(&b' '))
@@ -198,13 +198,13 @@ impl Job for Lab {
 pub(super) fn program(arguments: &[&str]) -> Result<(), Box<dyn std::error::Error>> {
     let runtime = Runtime::new()?;
     match arguments {
-        ["drive", name, marks, address, output, inputs @ ..] => {
-            runtime.block_on(drive(name, marks, Path::new(address), Path::new(output), inputs))
+        ["drive", name, markers, address, output, inputs @ ..] => {
+            runtime.block_on(drive(name, markers, Path::new(address), Path::new(output), inputs))
         }
-        ["work", url, folder] => {
+        ["work", url, dir] => {
             let config = WorkerConfig {
                 coordinator: (*url).to_owned(),
-                directory: PathBuf::from(folder),
+                directory: PathBuf::from(dir),
                 listen: ([127, 0, 0, 1], 0).into(),
                 advertise: None,
                 slots: 1,
@@ -221,17 +221,17 @@ pub(super) fn program(arguments: &[&str]) -> Result<(), Box<dyn std::error::Erro
     }
 }
 
-fn application(name: &str, marks: &str) -> Application {
+fn application(name: &str, markers: &str) -> Application {
     match name {
         "wc" => Application::WordCount,
         "indexer" => Application::Indexer,
-        name => Application::Own { name: name.to_owned(), parameters: marks.as_bytes().to_vec() },
+        name => Application::Own { name: name.to_owned(), parameters: markers.as_bytes().to_vec() },
     }
 }
 
 async fn drive(
     name: &str,
-    marks: &str,
+    markers: &str,
     address: &Path,
     output: &Path,
     inputs: &[&str],
@@ -248,7 +248,7 @@ async fn drive(
     fs::rename(address.with_extension("new"), address)?;
     fs::create_dir_all(output)?;
     let maps = plan(&list(inputs)?, SPLIT_BYTES);
-    let description = Description::new(application(name, marks), maps, REDUCES, output);
+    let description = Description::new(application(name, markers), maps, REDUCES, output);
     let client = Client::new(&url)?;
     let status = client.run(&description, &SubmitOptions::default()).await?;
     let (maps, reduces) = (status.maps.unwrap_or_default(), status.reduces.unwrap_or_default());

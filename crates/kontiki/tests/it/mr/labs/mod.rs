@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use kontiki_testkit::process::Process;
 
-use super::{amount, figure, nothing_half_written, union, until};
+use super::{assert_no_partial_output, figure, merged_output, scaled, until};
 
 /// The course allows 45 s per case, and 120 s for the crash test. This machine may be busy.
-const LIMIT: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// If this variable is set, the test executable acts as the user program, with one argument per
 /// line.
@@ -36,8 +36,8 @@ fn program() {
 }
 
 fn command(arguments: &[String]) -> Command {
-    let own = std::env::current_exe().expect("this executable");
-    let mut command = Command::new(own);
+    let executable = std::env::current_exe().expect("this executable");
+    let mut command = Command::new(executable);
     command.args(["mr::labs::program", "--exact", "--nocapture"]);
     command.env(ARGUMENTS, arguments.join("\n"));
     command
@@ -54,9 +54,9 @@ struct Trial {
 
 impl Trial {
     fn start(name: &'static str, inputs: usize) -> Self {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
         let path = |file: &str| root.path().join(file).to_string_lossy().into_owned();
-        std::fs::create_dir(path("marks")).expect("a folder");
+        std::fs::create_dir(path("marks")).expect("a directory");
         let inputs: Vec<String> = (0..inputs)
             .map(|number| {
                 let file = path(&format!("in-{number}"));
@@ -72,7 +72,7 @@ impl Trial {
         arguments.extend(inputs.iter().cloned());
         let driver = Process::start(command(&arguments), &root.path().join("driver"));
         let address = root.path().join("address");
-        let url = until("the driver", LIMIT, || std::fs::read_to_string(&address).ok());
+        let url = until("the driver", TIMEOUT, || std::fs::read_to_string(&address).ok());
         Self { name, root, inputs, driver, url }
     }
 
@@ -81,28 +81,28 @@ impl Trial {
     }
 
     fn worker(&self, number: u32) -> Process {
-        let folder = self.root.path().join(format!("worker-{number}"));
-        let folder = folder.to_string_lossy().into_owned();
+        let dir = self.root.path().join(format!("worker-{number}"));
+        let dir = dir.to_string_lossy().into_owned();
         let log = self.root.path().join(format!("worker-{number}"));
-        Process::start(command(&["work".into(), self.url.clone(), folder]), &log)
+        Process::start(command(&["work".into(), self.url.clone(), dir]), &log)
     }
 
-    fn driver_ends(&mut self) {
-        let status = self.driver.wait(LIMIT);
+    fn await_driver(&mut self) {
+        let status = self.driver.wait(TIMEOUT);
         assert!(status.success(), "{}: {}", self.name, self.driver.stderr());
     }
 
     /// Returns the output lines as key/value pairs.
     fn lines(&self) -> Vec<(String, String)> {
-        let text = String::from_utf8(union(&self.output())).expect("text");
-        let cut = |line: &str| line.split_once(' ').map(|(k, v)| (k.to_owned(), v.to_owned()));
-        text.lines().map(|line| cut(line).expect("key and value")).collect()
+        let text = String::from_utf8(merged_output(&self.output())).expect("text");
+        let split = |line: &str| line.split_once(' ').map(|(k, v)| (k.to_owned(), v.to_owned()));
+        text.lines().map(|line| split(line).expect("key and value")).collect()
     }
 
-    fn is_as_sequential(&self, name: &str) {
+    fn assert_matches_sequential(&self, name: &str) {
         let expected = jobs::sequential(name, &self.root.path().join("expected"), &self.inputs);
-        assert!(union(&self.output()) == expected, "{}: another output", self.name);
-        nothing_half_written(&self.output());
+        assert!(merged_output(&self.output()) == expected, "{}: wrong output", self.name);
+        assert_no_partial_output(&self.output());
     }
 }
 
@@ -110,26 +110,26 @@ impl Trial {
 fn word_count() {
     let mut trial = Trial::start("wc", 8);
     let _workers = [1, 2, 3].map(|number| trial.worker(number));
-    trial.driver_ends();
-    trial.is_as_sequential("wc");
+    trial.await_driver();
+    trial.assert_matches_sequential("wc");
 }
 
 /// The output must be complete when the first worker exits.
 fn index() {
     let mut trial = Trial::start("indexer", 8);
     let mut workers = [1, 2].map(|number| trial.worker(number));
-    until("a worker's end", LIMIT, || workers.iter_mut().find_map(Process::exit_status));
-    trial.is_as_sequential("indexer");
-    trial.driver_ends();
+    until("a worker to exit", TIMEOUT, || workers.iter_mut().find_map(Process::exit_status));
+    trial.assert_matches_sequential("indexer");
+    trial.await_driver();
     for worker in &mut workers {
-        worker.wait(LIMIT);
+        worker.wait(TIMEOUT);
     }
 }
 
 fn maps_run_in_parallel() {
     let mut trial = Trial::start("map-timing", 8);
     let _workers = [1, 2].map(|number| trial.worker(number));
-    trial.driver_ends();
+    trial.await_driver();
     let lines = trial.lines();
     let processes: BTreeSet<_> =
         lines.iter().filter(|(key, _)| key.starts_with("process-")).map(|(key, _)| key).collect();
@@ -143,7 +143,7 @@ fn maps_run_in_parallel() {
 fn reduces_run_in_parallel() {
     let mut trial = Trial::start("reduce-timing", 8);
     let _workers = [1, 2].map(|number| trial.worker(number));
-    trial.driver_ends();
+    trial.await_driver();
     let lines = trial.lines();
     assert_eq!(lines.len(), 10, "{lines:?}");
     assert!(lines.iter().filter(|(_, live)| live == "2").count() >= 2, "{lines:?}");
@@ -154,57 +154,57 @@ fn each_map_runs_once() {
     let _first = [1, 2].map(|number| trial.worker(number));
     thread::sleep(Duration::from_millis(500));
     let _second = [3, 4].map(|number| trial.worker(number));
-    trial.driver_ends();
+    trial.await_driver();
     assert_eq!(trial.lines(), [("a".to_owned(), "8".to_owned())]);
 }
 
-fn nobody_ends_early() {
+fn no_early_exit() {
     let mut trial = Trial::start("early-exit", 8);
     let mut workers = [1, 2, 3].map(|number| trial.worker(number));
-    until("the first end", LIMIT, || {
+    until("the first process to exit", TIMEOUT, || {
         let mut all = workers.iter_mut().chain([&mut trial.driver]);
         all.find_map(Process::exit_status)
     });
-    let first = union(&trial.output());
-    trial.driver_ends();
+    let first = merged_output(&trial.output());
+    trial.await_driver();
     // The workers must notice that the coordinator is gone.
     for worker in &mut workers {
-        worker.wait(LIMIT);
+        worker.wait(TIMEOUT);
     }
-    assert!(first == union(&trial.output()), "the output changed after the first end");
-    trial.is_as_sequential("early-exit");
+    assert!(first == merged_output(&trial.output()), "the output changed after the first exit");
+    trial.assert_matches_sequential("early-exit");
 }
 
 /// Runs one worker that is never restarted, and three that are restarted a second after each exit.
 fn calls_crash_and_stall() {
     let mut trial = Trial::start("crash", 8);
-    let _alone = trial.worker(1);
+    let _unrestarted = trial.worker(1);
     let mut others = [2, 3, 4].map(|number| (number, trial.worker(number), None));
     let mut starts = 4;
-    let begun = Instant::now();
+    let start = Instant::now();
     while trial.driver.exit_status().is_none() {
-        assert!(begun.elapsed() < LIMIT, "crash: {}", trial.driver.stderr());
-        for (number, worker, ended) in &mut others {
-            if ended.is_none() && worker.exit_status().is_some() {
-                *ended = Some(Instant::now());
+        assert!(start.elapsed() < TIMEOUT, "crash: {}", trial.driver.stderr());
+        for (number, worker, exited_at) in &mut others {
+            if exited_at.is_none() && worker.exit_status().is_some() {
+                *exited_at = Some(Instant::now());
             }
-            if ended.is_some_and(|at: Instant| at.elapsed() > Duration::from_secs(1)) {
-                (*worker, *ended) = (trial.worker(*number), None);
+            if exited_at.is_some_and(|at: Instant| at.elapsed() > Duration::from_secs(1)) {
+                (*worker, *exited_at) = (trial.worker(*number), None);
                 starts += 1;
             }
         }
         thread::sleep(Duration::from_millis(20));
     }
-    trial.driver_ends();
-    trial.is_as_sequential("no-crash");
-    println!("crash: {starts} starts of workers in {:.0} s", begun.elapsed().as_secs_f64());
+    trial.await_driver();
+    trial.assert_matches_sequential("no-crash");
+    println!("crash: {starts} starts of workers in {:.0} s", start.elapsed().as_secs_f64());
 }
 
 /// An 11 s map task under a 10 s lease.
-fn a_map_longer_than_its_lease_runs_once() {
+fn long_map_runs_once() {
     let mut trial = Trial::start("long-map", 2);
     let _workers = [1, 2].map(|number| trial.worker(number));
-    trial.driver_ends();
+    trial.await_driver();
     assert_eq!(trial.lines(), [("a".to_owned(), "2".to_owned())]);
 }
 
@@ -217,12 +217,12 @@ fn all_cases_pass() {
         maps_run_in_parallel,
         reduces_run_in_parallel,
         each_map_runs_once,
-        nobody_ends_early,
+        no_early_exit,
         calls_crash_and_stall,
-        a_map_longer_than_its_lease_runs_once,
+        long_map_runs_once,
     ];
-    let (trials, lanes) = amount((50, 5), (1, 1));
-    let begun = Instant::now();
+    let (trials, lanes) = scaled((50, 5), (1, 1));
+    let start = Instant::now();
     thread::scope(|scope| {
         for lane in 0..lanes {
             scope.spawn(move || {
@@ -239,5 +239,5 @@ fn all_cases_pass() {
     });
     figure("trials", trials);
     figure("cases", cases.len());
-    figure("seconds", begun.elapsed().as_secs());
+    figure("seconds", start.elapsed().as_secs());
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::mr::{kontiki, until};
 
 /// A generous timeout, since the machine may be busy.
-pub(crate) const LIMIT: Duration = Duration::from_secs(180);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(180);
 
 pub(crate) struct MrCluster {
     pub(crate) root: tempfile::TempDir,
@@ -38,12 +38,12 @@ impl MrCluster {
 
     /// Starts a coordinator and `workers` workers with `slots` slots each.
     pub(crate) fn start_with(workers: usize, slots: u32, lease: Duration) -> Self {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a directory");
         let lease = lease.as_secs_f64().to_string();
         let coordinator = start_coordinator(root.path(), "127.0.0.1:0", &lease);
-        let address = until("the coordinator's address", LIMIT, || {
-            let said = coordinator.stdout();
-            let (_, rest) = said.split_once("grpc ")?;
+        let address = until("the coordinator's address", TIMEOUT, || {
+            let output = coordinator.stdout();
+            let (_, rest) = output.split_once("grpc ")?;
             let (address, _) = rest.split_once('\n')?;
             Some(address.to_owned())
         });
@@ -65,14 +65,14 @@ impl MrCluster {
     }
 
     /// Returns a worker's directory.
-    pub(crate) fn folder(&self, number: usize) -> PathBuf {
+    pub(crate) fn worker_dir(&self, number: usize) -> PathBuf {
         self.path(&format!("worker-{number}"))
     }
 
     fn start_worker(&self, number: usize) -> Process {
         let mut command = Command::new(kontiki());
         command.args(["mr", "worker", "--coordinator", &self.url(), "--memory", self.memory]);
-        command.arg("--dir").arg(self.folder(number));
+        command.arg("--dir").arg(self.worker_dir(number));
         command.args(["--slots", &self.slots.to_string()]);
         Process::start(command, &self.path(&format!("worker-{number}-log")))
     }
@@ -111,24 +111,24 @@ impl MrCluster {
 
     /// Returns the status of the latest job, if the coordinator responds.
     pub(crate) fn job(&self) -> Option<Value> {
-        let asked = Command::new(kontiki())
+        let result = Command::new(kontiki())
             .args(["mr", "status", "--json", "--coordinator", &self.url()])
             .output();
-        let text = asked.expect("kontiki runs").stdout;
+        let text = result.expect("run kontiki").stdout;
         let all: Value = serde_json::from_slice(&text).ok()?;
         all["jobs"].as_array()?.last().cloned()
     }
 
     /// Waits for a job to exist, and returns the latest one's status.
-    pub(crate) fn some_job(&self) -> Value {
-        until("a job", LIMIT, || self.job())
+    pub(crate) fn await_job(&self) -> Value {
+        until("a job", TIMEOUT, || self.job())
     }
 
     /// Waits until at least `least` map tasks of the latest job are done, and returns their number.
-    pub(crate) fn maps_done(&self, least: u64) -> u64 {
-        until("maps to be done", LIMIT, || {
-            let done = self.job()?["maps"]["done"].as_u64()?;
-            (done >= least).then_some(done)
+    pub(crate) fn await_maps_done(&self, least: u64) -> u64 {
+        until("maps to be done", TIMEOUT, || {
+            let finished = self.job()?["maps"]["done"].as_u64()?;
+            (finished >= least).then_some(finished)
         })
     }
 }
@@ -141,14 +141,14 @@ pub(crate) struct Run {
 
 impl Run {
     /// Waits for the job to succeed, and returns its JSON report.
-    pub(crate) fn done(&mut self) -> Value {
-        let status = self.process.wait(LIMIT);
+    pub(crate) fn await_report(&mut self) -> Value {
+        let status = self.process.wait(TIMEOUT);
         assert!(status.success(), "the job failed: {}", self.process.stderr());
         serde_json::from_str(&self.process.stdout()).expect("JSON")
     }
 }
 
 /// Returns a map task statistic from a job's report.
-pub(crate) fn of_maps(report: &Value, name: &str) -> u64 {
+pub(crate) fn map_stat(report: &Value, name: &str) -> u64 {
     report["maps"][name].as_u64().unwrap_or_else(|| panic!("no {name} in {report}"))
 }

@@ -7,18 +7,18 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::cluster::{MrCluster, Run};
-use crate::mr::{amount, is_full, kontiki, nothing_half_written, sorted, union};
+use crate::mr::{assert_no_partial_output, is_full, kontiki, merged_output, scaled, sorted};
 
 /// A slow job and its expected output. The full form counts 1 GiB of words. The small form uses few
 /// lines and slow map tasks, since its binary is unoptimized.
-pub(crate) struct Work {
+pub(crate) struct SlowJob {
     input: PathBuf,
     expected: Vec<u8>,
 }
 
-impl Work {
-    pub(crate) fn new(folder: &Path) -> Self {
-        let input = folder.join("input");
+impl SlowJob {
+    pub(crate) fn new(dir: &Path) -> Self {
+        let input = dir.join("input");
         if is_full() {
             return Self::words(input, "1GiB");
         }
@@ -34,17 +34,17 @@ impl Work {
     fn words(input: PathBuf, size: &str) -> Self {
         let mut generate = Command::new(kontiki());
         generate.args(["mr", "gen", "text", "--size", size, "--output"]).arg(&input);
-        assert!(generate.status().expect("kontiki runs").success());
+        assert!(generate.status().expect("run kontiki").success());
         let output = input.with_file_name("expected");
-        let mut alone = Command::new(kontiki());
-        alone.args(["mr", "run", "wc", "--quiet", "--sequential", "--input"]).arg(&input);
-        assert!(alone.arg("--output").arg(&output).status().expect("kontiki runs").success());
-        Self { input, expected: union(&output) }
+        let mut sequential = Command::new(kontiki());
+        sequential.args(["mr", "run", "wc", "--quiet", "--sequential", "--input"]).arg(&input);
+        assert!(sequential.arg("--output").arg(&output).status().expect("run kontiki").success());
+        Self { input, expected: merged_output(&output) }
     }
 
     fn arguments(&self) -> Vec<String> {
         let input = self.input.to_string_lossy().into_owned();
-        let job: &[&str] = amount(
+        let job: &[&str] = scaled(
             &["wc", "--split-size", "16MiB"],
             &["--mapper", "sleep 0.15; cat", "--reducer", "sleep 0.1; cat", "--split-size", "1000"],
         );
@@ -59,9 +59,9 @@ impl Work {
 
     /// Waits for the run to finish, checks its output, and returns its report.
     pub(crate) fn check(&self, run: &mut Run) -> Value {
-        let report = run.done();
-        assert!(union(&run.output) == self.expected, "another output: {report}");
-        nothing_half_written(&run.output);
+        let report = run.await_report();
+        assert!(merged_output(&run.output) == self.expected, "wrong output: {report}");
+        assert_no_partial_output(&run.output);
         report
     }
 }

@@ -23,12 +23,12 @@ struct BucketContents {
 
 #[derive(Default)]
 struct Shared {
-    held: Mutex<BucketContents>,
+    contents: Mutex<BucketContents>,
     numbers: AtomicU64,
     /// Number of upcoming requests that get a 503.
     unavailable: AtomicU64,
     /// Number of upcoming object responses that are truncated.
-    cuts: AtomicU64,
+    truncations: AtomicU64,
     /// All requests get a 503 until this time.
     slow_until: Mutex<Option<Instant>>,
     /// Number of upcoming uploads that complete without a response.
@@ -66,26 +66,26 @@ impl S3Server {
     }
 
     pub(crate) fn put(&self, key: &str, bytes: impl Into<Vec<u8>>) {
-        self.shared.held.lock().expect("a lock").objects.insert(key.to_owned(), bytes.into());
+        self.shared.contents.lock().expect("a lock").objects.insert(key.to_owned(), bytes.into());
     }
 
     /// Returns the objects whose keys start with `prefix`.
     pub(crate) fn objects(&self, prefix: &str) -> BTreeMap<String, Vec<u8>> {
-        let held = self.shared.held.lock().expect("a lock");
-        let found = held.objects.iter().filter(|(key, _)| key.starts_with(prefix));
+        let contents = self.shared.contents.lock().expect("a lock");
+        let found = contents.objects.iter().filter(|(key, _)| key.starts_with(prefix));
         found.map(|(key, bytes)| (key.clone(), bytes.clone())).collect()
     }
 
     /// Returns the number of multipart uploads that are neither completed nor aborted.
     pub(crate) fn uploads_open(&self) -> usize {
-        self.shared.held.lock().expect("a lock").uploads.len()
+        self.shared.contents.lock().expect("a lock").uploads.len()
     }
 
     /// Answers the next `unavailable` requests with 503, and truncates the next `cuts` object
     /// responses.
-    pub(crate) fn fail(&self, unavailable: u64, cuts: u64) {
+    pub(crate) fn fail(&self, unavailable: u64, truncations: u64) {
         self.shared.unavailable.store(unavailable, SeqCst);
-        self.shared.cuts.store(cuts, SeqCst);
+        self.shared.truncations.store(truncations, SeqCst);
     }
 
     /// Answers every request with `SlowDown` for this long.
@@ -100,7 +100,7 @@ impl S3Server {
 
     /// Returns the number of injected failures that have not occurred yet.
     pub(crate) fn failures_left(&self) -> u64 {
-        self.shared.unavailable.load(SeqCst) + self.shared.cuts.load(SeqCst)
+        self.shared.unavailable.load(SeqCst) + self.shared.truncations.load(SeqCst)
     }
 
     /// Returns the number of uploaded parts.
@@ -123,7 +123,7 @@ struct Request {
     body: Vec<u8>,
 }
 
-struct Answer {
+struct Response {
     status: &'static str,
     headers: Vec<(&'static str, String)>,
     body: Vec<u8>,
@@ -131,13 +131,13 @@ struct Answer {
     length: Option<usize>,
 }
 
-impl Answer {
-    fn of(status: &'static str, body: impl Into<Vec<u8>>) -> Self {
+impl Response {
+    fn new(status: &'static str, body: impl Into<Vec<u8>>) -> Self {
         Self { status, headers: Vec::new(), body: body.into(), length: None }
     }
 
     fn error(status: &'static str, code: &str) -> Self {
-        Self::of(status, format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>"))
+        Self::new(status, format!("<Error><Code>{code}</Code><Message>{code}</Message></Error>"))
     }
 
     fn with(mut self, name: &'static str, value: impl Into<String>) -> Self {
@@ -158,66 +158,66 @@ impl Shared {
             self.requests.fetch_add(1, SeqCst);
             let slow_until = *self.slow_until.lock().expect("a lock");
             let is_slow = slow_until.is_some_and(|until| Instant::now() < until);
-            let answer = if is_slow || take(&self.unavailable) {
-                Answer::error("503 Service Unavailable", "SlowDown")
+            let response = if is_slow || take(&self.unavailable) {
+                Response::error("503 Service Unavailable", "SlowDown")
             } else {
-                self.answer(&request)
+                self.respond(&request)
             };
             let completes = request.method == "POST" && request.query.contains_key("uploadId");
-            if completes && answer.status == "200 OK" && take(&self.silent) {
+            if completes && response.status == "200 OK" && take(&self.silent) {
                 return Ok(());
             }
-            let mut head = format!("HTTP/1.1 {}\r\n", answer.status);
-            let length = answer.length.unwrap_or(answer.body.len());
+            let mut head = format!("HTTP/1.1 {}\r\n", response.status);
+            let length = response.length.unwrap_or(response.body.len());
             let _ = write!(head, "content-length: {length}\r\n");
-            for (name, value) in &answer.headers {
+            for (name, value) in &response.headers {
                 let _ = write!(head, "{name}: {value}\r\n");
             }
             writer.write_all(head.as_bytes())?;
             writer.write_all(b"\r\n")?;
             let is_object = request.method == "GET" && !request.key.is_empty();
-            if is_object && answer.body.len() > 1 && take(&self.cuts) {
-                writer.write_all(&answer.body[..answer.body.len() / 2])?;
+            if is_object && response.body.len() > 1 && take(&self.truncations) {
+                writer.write_all(&response.body[..response.body.len() / 2])?;
                 return Ok(());
             }
-            writer.write_all(&answer.body)?;
+            writer.write_all(&response.body)?;
         }
         Ok(())
     }
 
-    fn answer(&self, request: &Request) -> Answer {
+    fn respond(&self, request: &Request) -> Response {
         let signed = request.headers.get("authorization").is_some_and(|value| {
             value.starts_with(&format!("AWS4-HMAC-SHA256 Credential={KEY_ID}/"))
                 && value.contains("/eu-test-1/s3/aws4_request")
         });
         if !signed {
-            return Answer::error("403 Forbidden", "AccessDenied");
+            return Response::error("403 Forbidden", "AccessDenied");
         }
         if request.bucket != BUCKET {
-            return Answer::error("404 Not Found", "NoSuchBucket");
+            return Response::error("404 Not Found", "NoSuchBucket");
         }
-        let mut held = self.held.lock().expect("a lock");
+        let mut contents = self.contents.lock().expect("a lock");
         let upload = request.query.get("uploadId").cloned().unwrap_or_default();
         match (request.method.as_str(), request.key.is_empty()) {
-            ("GET", true) => list(&held, &request.query),
+            ("GET", true) => list(&contents, &request.query),
             // Some S3-compatible services lack bulk deletion.
-            ("POST", true) => Answer::error("501 Not Implemented", "NotImplemented"),
-            ("GET" | "HEAD", false) => match held.objects.get(&request.key) {
+            ("POST", true) => Response::error("501 Not Implemented", "NotImplemented"),
+            ("GET" | "HEAD", false) => match contents.objects.get(&request.key) {
                 Some(bytes) => object(request, bytes),
-                None => Answer::error("404 Not Found", "NoSuchKey"),
+                None => Response::error("404 Not Found", "NoSuchKey"),
             },
             ("PUT", false) if !upload.is_empty() => {
                 let number = request.query["partNumber"].parse().expect("a number");
-                let Some(parts) = held.uploads.get_mut(&upload) else {
-                    return Answer::error("404 Not Found", "NoSuchUpload");
+                let Some(parts) = contents.uploads.get_mut(&upload) else {
+                    return Response::error("404 Not Found", "NoSuchUpload");
                 };
                 parts.insert(number, request.body.clone());
                 self.parts.fetch_add(1, SeqCst);
-                Answer::of("200 OK", "").with("etag", format!("\"part-{number}\""))
+                Response::new("200 OK", "").with("etag", format!("\"part-{number}\""))
             }
             ("PUT", false) => {
-                held.objects.insert(request.key.clone(), request.body.clone());
-                Answer::of("200 OK", "").with("etag", "\"whole\"")
+                contents.objects.insert(request.key.clone(), request.body.clone());
+                Response::new("200 OK", "").with("etag", "\"whole\"")
             }
             ("POST", false) if upload.is_empty() => {
                 let upload = format!("upload-{}", self.numbers.fetch_add(1, SeqCst));
@@ -226,62 +226,62 @@ impl Shared {
                     "<InitiateMultipartUploadResult><Bucket>{BUCKET}</Bucket><Key>{key}</Key>\
                      <UploadId>{upload}</UploadId></InitiateMultipartUploadResult>"
                 );
-                held.uploads.insert(upload, BTreeMap::new());
-                Answer::of("200 OK", text)
+                contents.uploads.insert(upload, BTreeMap::new());
+                Response::new("200 OK", text)
             }
             ("POST", false) => {
-                let Some(parts) = held.uploads.remove(&upload) else {
-                    return Answer::error("404 Not Found", "NoSuchUpload");
+                let Some(parts) = contents.uploads.remove(&upload) else {
+                    return Response::error("404 Not Found", "NoSuchUpload");
                 };
                 let last = parts.keys().next_back().copied().unwrap_or_default();
                 let is_small =
                     |(number, part): (&u32, &Vec<u8>)| *number < last && part.len() < 5 << 20;
                 if parts.iter().any(is_small) || last > 10_000 {
-                    return Answer::error("400 Bad Request", "EntityTooSmall");
+                    return Response::error("400 Bad Request", "EntityTooSmall");
                 }
                 let whole = parts.into_values().flatten().collect();
-                held.objects.insert(request.key.clone(), whole);
+                contents.objects.insert(request.key.clone(), whole);
                 let text = "<CompleteMultipartUploadResult><ETag>\"whole\"</ETag>\
                             </CompleteMultipartUploadResult>";
-                Answer::of("200 OK", text)
+                Response::new("200 OK", text)
             }
             ("DELETE", false) => {
                 if upload.is_empty() {
-                    held.objects.remove(&request.key);
+                    contents.objects.remove(&request.key);
                 } else {
-                    held.uploads.remove(&upload);
+                    contents.uploads.remove(&upload);
                 }
-                Answer::of("204 No Content", "")
+                Response::new("204 No Content", "")
             }
-            _ => Answer::error("405 Method Not Allowed", "MethodNotAllowed"),
+            _ => Response::error("405 Method Not Allowed", "MethodNotAllowed"),
         }
     }
 }
 
-fn object(request: &Request, bytes: &[u8]) -> Answer {
-    let answer = |status, body: &[u8]| {
-        Answer::of(status, body)
+fn object(request: &Request, bytes: &[u8]) -> Response {
+    let respond = |status, body: &[u8]| {
+        Response::new(status, body)
             .with("etag", format!("\"{}\"", bytes.len()))
             .with("last-modified", "Mon, 01 Jan 2024 00:00:00 GMT")
     };
     if request.method == "HEAD" {
-        return Answer { length: Some(bytes.len()), ..answer("200 OK", b"") };
+        return Response { length: Some(bytes.len()), ..respond("200 OK", b"") };
     }
     let range = request.headers.get("range").and_then(|range| range.strip_prefix("bytes="));
     let Some((from, to)) = range.and_then(|range| range.split_once('-')) else {
-        return answer("200 OK", bytes);
+        return respond("200 OK", bytes);
     };
     let from: usize = from.parse().expect("a number");
     let to = to.parse().map_or(bytes.len(), |last: usize| bytes.len().min(last + 1));
     let range = format!("bytes {from}-{}/{}", to.saturating_sub(1), bytes.len());
-    answer("206 Partial Content", &bytes[from..to]).with("content-range", range)
+    respond("206 Partial Content", &bytes[from..to]).with("content-range", range)
 }
 
-fn list(held: &BucketContents, query: &BTreeMap<String, String>) -> Answer {
+fn list(contents: &BucketContents, query: &BTreeMap<String, String>) -> Response {
     let prefix = query.get("prefix").cloned().unwrap_or_default();
     let after = query.get("continuation-token").cloned().unwrap_or_default();
     let mut found =
-        held.objects.iter().filter(|(key, _)| key.starts_with(&prefix) && **key > after);
+        contents.objects.iter().filter(|(key, _)| key.starts_with(&prefix) && **key > after);
     let page: Vec<_> = found.by_ref().take(PAGE).collect();
     let is_more = found.next().is_some();
     let mut text = format!(
@@ -300,7 +300,7 @@ fn list(held: &BucketContents, query: &BTreeMap<String, String>) -> Answer {
     if let (true, Some((last, _))) = (is_more, page.last()) {
         let _ = write!(text, "<NextContinuationToken>{last}</NextContinuationToken>");
     }
-    Answer::of("200 OK", text + "</ListBucketResult>")
+    Response::new("200 OK", text + "</ListBucketResult>")
 }
 
 /// Reads the next request, or returns `None` at the end of the connection.
@@ -325,7 +325,7 @@ fn read(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
     let pairs = query.split('&').filter(|pair| !pair.is_empty());
     let query = pairs.map(|pair| {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        (decoded(name), decoded(&value.replace('+', "%20")))
+        (percent_decode(name), percent_decode(&value.replace('+', "%20")))
     });
     let query = query.collect();
     // A proxy request has an absolute URL, with the bucket in the host name.
@@ -339,12 +339,12 @@ fn read(reader: &mut impl BufRead) -> io::Result<Option<Request>> {
             path.split_once('/').unwrap_or((path, ""))
         }
     };
-    let (bucket, key) = (decoded(bucket), decoded(key));
+    let (bucket, key) = (percent_decode(bucket), percent_decode(key));
     Ok(Some(Request { method, bucket, key, query, headers, body }))
 }
 
 /// Percent-decodes text.
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
     while let Some((first, after)) = rest.split_first() {
