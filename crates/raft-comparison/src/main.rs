@@ -5,14 +5,14 @@
 //!
 //! This is a separate package so that Kontiki does not depend on another Raft library.
 
-mod other;
+mod raft_rs;
 
 use std::process::ExitCode;
 
 use kontiki_bench::allocations::Counting;
 use kontiki_bench::raft::{DEPTHS, Kontiki, OURS, Size, measure, table};
 use mimalloc::MiMalloc;
-use other::Other;
+use raft_rs::Other;
 
 #[global_allocator]
 static ALLOCATOR: Counting<MiMalloc> = Counting(MiMalloc);

@@ -26,7 +26,6 @@
 //! "exactly once", "slot incarnations", "one owner" and "resent changes". `docs/design/slots.md`
 //! has a diagram of a migration.
 
-mod ask;
 pub mod balance;
 #[doc(hidden)]
 mod compat;
@@ -34,12 +33,12 @@ mod controller;
 mod driver;
 mod ids;
 mod injection;
+mod message;
 mod owned_slots;
 mod runs;
 mod slot_set;
 mod wire;
 
-pub use ask::{Answer, Call, Query, Told};
 pub use controller::{
     ATTEMPTS_MAX, Aborted, Command, Committed, Configuration, Controller, DEADLINE_MAX_MS,
     FINISHED_MAX, Finished, GONE_MAX, GROUPS_MAX, GroupEntry, HISTORY_MAX, MOVES_MAX, Move,
@@ -51,6 +50,7 @@ pub use driver::{
     target_stage, target_step,
 };
 pub use ids::{Attempt, GroupRef, MoveId, SlotIncarnation, Tag};
+pub use message::{Answer, Call, Query, Told};
 pub use owned_slots::{
     BadPayload, CHUNK_BYTES_MAX, Changes, Cursor, Dead, Entry, Export, Frozen, Gate, GroupCommand,
     GroupOp, Import, ImportProgress, ImportStage, ImportStatus, OwnedSlots, Piece, Place, Reached,

@@ -10,7 +10,7 @@ mod changes;
 mod durability;
 mod elections;
 mod examples;
-mod noise;
+mod fuzz;
 mod quiesce;
 mod random;
 mod reads;

@@ -6,7 +6,7 @@ use kontiki_types::Term;
 use proptest::prelude::*;
 
 use crate::cluster::{log_id, membership, n};
-use crate::noise;
+use crate::fuzz;
 
 fn decode(bytes: &[u8]) -> Result<Message<Vec<u8>>, DecodeError> {
     wire::decode_message(bytes, |range| bytes[range].to_vec())
@@ -46,7 +46,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn messages_come_back(message in noise::message()) {
+    fn messages_come_back(message in fuzz::message()) {
         let bytes = encode(&message);
         match decode(&bytes) {
             Ok(decoded) => {
@@ -62,7 +62,7 @@ proptest! {
     }
 
     #[test]
-    fn entries_come_back(list in prop::collection::vec(noise::entry(), 0..5)) {
+    fn entries_come_back(list in prop::collection::vec(fuzz::entry(), 0..5)) {
         let sound: Vec<_> = list.into_iter().filter(is_sound_entry).collect();
         let mut bytes = Vec::new();
         sound.iter().for_each(|entry| wire::encode_entry(entry, &mut bytes));
@@ -75,7 +75,7 @@ proptest! {
     }
 
     #[test]
-    fn snapshot_descriptions_come_back(meta in noise::meta()) {
+    fn snapshot_descriptions_come_back(meta in fuzz::meta()) {
         prop_assume!(meta.membership.is_well_formed());
         let mut bytes = Vec::new();
         wire::encode_snapshot_meta(&meta, &mut bytes);
@@ -85,7 +85,7 @@ proptest! {
     /// Truncated or extended input is an error. Input with a changed byte is an error or another
     /// message.
     #[test]
-    fn damage_is_survived(message in noise::message(), place: usize, bits in 1u8..) {
+    fn damage_is_survived(message in fuzz::message(), place: usize, bits in 1u8..) {
         let mut bytes = encode(&message);
         let place = place % bytes.len();
         prop_assert!(decode(&bytes[..place]).is_err());

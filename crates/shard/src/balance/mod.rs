@@ -8,20 +8,20 @@
 //! Load alone never triggers a migration, by design. Slot counts determine how many slots migrate
 //! and load only determines which, so plans do not oscillate.
 
-mod by_work;
-mod cut;
+mod batch;
+mod by_load;
+mod concurrency;
 mod leaders;
-mod pace;
 mod placement;
 
 use std::collections::BTreeMap;
 
 use kontiki_types::{GroupId, SLOTS, Slot};
 
-pub use by_work::lead_by_work;
-pub use cut::{Cut, cut};
+pub use batch::{Cut, cut};
+pub use by_load::lead_by_work;
+pub use concurrency::may_go_on;
 pub use leaders::leaders;
-pub use pace::may_go_on;
 pub use placement::{Wishes, choose, drain, spread};
 
 use crate::SlotSet;

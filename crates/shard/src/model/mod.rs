@@ -2,7 +2,7 @@
 //!
 //! The model uses this crate's production state machines: a [`Controller`](crate::Controller) and
 //! two groups with their [`OwnedSlots`](crate::OwnedSlots) and drivers. Each group has a minimal
-//! store with one key, one slot and completion records ([`tiny`]). A client increments the key,
+//! store with one key, one slot and completion records ([`store`]). A client increments the key,
 //! retrying at either group until it gets a reply.
 //!
 //! Messages and proposals are delayed, reordered and duplicated. Loss is modelled as indefinite
@@ -20,6 +20,6 @@
 //! about one in thirty million.
 
 mod explore;
+mod store;
 mod tests;
-mod tiny;
 mod world;

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, fmt};
 use kontiki_types::{ClientId, GroupId, Index, LogTime, Seq, Slot, Term};
 
 use super::explore::System;
-use super::tiny::Tiny;
+use super::store::Tiny;
 use crate::{
     Command, Controller, Entry, Gate, GroupCommand, GroupRef, ImportStage, ImportStatus, Limits,
     Move, MoveId, Op, OwnedSlots, Phase, Session, SlotSet, Source, Step, Tag, Then, Why,
