@@ -30,7 +30,7 @@ pub(crate) struct WallClocks {
 impl WallClocks {
     /// Records a wall clock sample from `node`. Returns the arrival time of the previous sample.
     pub(crate) fn hear(&mut self, now: Instant, node: NodeId, wall: LogTime) -> Option<Instant> {
-        self.heard.insert(node, (wall, now)).map(|(_, before)| before)
+        self.heard.insert(node, (wall, now)).map(|(_, previous)| previous)
     }
 
     /// Records that a group has voters on other nodes.
@@ -45,50 +45,50 @@ impl WallClocks {
 
     /// Returns how many milliseconds the local clock is ahead of the lower median, or `None` if
     /// there are peers but no fresh samples.
-    pub(crate) fn ahead(&self, now: Instant, own: LogTime) -> Option<i64> {
-        let median = self.lower_median_of_all(now, own)?;
-        Some(own.0.cast_signed().saturating_sub(median.0.cast_signed()))
+    pub(crate) fn ahead(&self, now: Instant, local: LogTime) -> Option<i64> {
+        let median = self.lower_median_of_all(now, local)?;
+        Some(local.0.cast_signed().saturating_sub(median.0.cast_signed()))
     }
 
     /// Returns the lower median of the local clock and all fresh samples, or `None` if there are
     /// peers but no fresh samples. Only a node without peers trusts its own clock alone.
-    fn lower_median_of_all(&self, now: Instant, own: LogTime) -> Option<LogTime> {
-        let heard = self.heard.values().map(|&(wall, at)| (wall, now.since(at)));
-        let fresh = heard.filter(|(_, age)| *age < SAMPLE_LIFETIME);
-        let mut walls: Vec<LogTime> = fresh.map(|(wall, age)| later(wall, age)).collect();
+    fn lower_median_of_all(&self, now: Instant, local: LogTime) -> Option<LogTime> {
+        let samples = self.heard.values().map(|&(wall, at)| (wall, now.since(at)));
+        let fresh = samples.filter(|(_, age)| *age < SAMPLE_LIFETIME);
+        let mut clocks: Vec<LogTime> = fresh.map(|(wall, age)| later(wall, age)).collect();
         let has_others = self.has_others || !self.heard.is_empty();
-        if has_others && walls.is_empty() {
+        if has_others && clocks.is_empty() {
             return None;
         }
-        walls.push(own);
-        walls.sort_unstable();
-        walls.get((walls.len() - 1) / 2).copied()
+        clocks.push(local);
+        clocks.sort_unstable();
+        clocks.get((clocks.len() - 1) / 2).copied()
     }
 
-    /// Returns the lower median of the clocks of `voters`, using `own` for `me`, or `None` without
-    /// fresh samples from a majority.
+    /// Returns the lower median of the clocks of `voters`, using `local` for `me`, or `None`
+    /// without fresh samples from a majority.
     fn lower_median(
         &self,
         now: Instant,
         me: NodeId,
-        own: LogTime,
+        local: LogTime,
         voters: impl Iterator<Item = NodeId>,
     ) -> Option<LogTime> {
         let mut count = 0;
-        let mut walls: Vec<LogTime> = Vec::with_capacity(8);
+        let mut clocks: Vec<LogTime> = Vec::with_capacity(8);
         for voter in voters {
             count += 1;
             if voter == me {
-                walls.push(own);
+                clocks.push(local);
             } else if let Some(&(wall, at)) = self.heard.get(&voter) {
                 let age = now.since(at);
                 if age < SAMPLE_LIFETIME {
-                    walls.push(later(wall, age));
+                    clocks.push(later(wall, age));
                 }
             }
         }
-        walls.sort_unstable();
-        (walls.len() > count / 2).then(|| walls[(walls.len() - 1) / 2])
+        clocks.sort_unstable();
+        (clocks.len() > count / 2).then(|| clocks[(clocks.len() - 1) / 2])
     }
 }
 
@@ -117,32 +117,32 @@ impl GroupClock {
     pub(crate) fn stamp(
         &mut self,
         now: Instant,
-        walls: &WallClocks,
+        clocks: &WallClocks,
         me: NodeId,
-        own: LogTime,
+        local: LogTime,
         voters: impl Iterator<Item = NodeId> + Clone,
     ) -> LogTime {
         // One or two voters cannot outvote a bad clock, so a small group uses the clocks of all
         // nodes. Otherwise a new group with a single replica could skew the whole store by an hour.
         let median = match voters.clone().count() {
-            0..OUTVOTED_MIN => walls.lower_median_of_all(now, own),
-            _ => walls.lower_median(now, me, own, voters),
+            0..OUTVOTED_MIN => clocks.lower_median_of_all(now, local),
+            _ => clocks.lower_median(now, me, local, voters),
         };
         let mut median = median.unwrap_or_default();
         if injected(InjectedBug::OneClockBelieved) {
-            median = own;
+            median = local;
         }
-        let stamp = self.estimate(now).max(median);
-        if stamp > self.estimate(now) {
-            self.base = stamp;
+        let timestamp = self.estimate(now).max(median);
+        if timestamp > self.estimate(now) {
+            self.base = timestamp;
             self.at = now;
         }
-        stamp
+        timestamp
     }
 }
 
-fn later(time: LogTime, by: Duration) -> LogTime {
-    LogTime(time.0.saturating_add(u64::try_from(by.as_millis()).unwrap_or(u64::MAX)))
+fn later(time: LogTime, elapsed: Duration) -> LogTime {
+    LogTime(time.0.saturating_add(u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)))
 }
 
 #[cfg(test)]
@@ -157,85 +157,85 @@ mod tests {
     }
 
     #[test]
-    fn one_clock_an_hour_ahead_moves_nothing() {
-        let (mut walls, mut clock) = (WallClocks::default(), GroupClock::default());
-        walls.hear(second(0), NodeId(2), LogTime(1_000_000));
-        walls.hear(second(0), NodeId(3), LogTime(1_000_001));
+    fn single_fast_clock_is_outvoted() {
+        let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
+        clocks.hear(second(0), NodeId(2), LogTime(1_000_000));
+        clocks.hear(second(0), NodeId(3), LogTime(1_000_001));
         let ahead = LogTime(1_000_000 + 3_600_000);
-        let stamp = clock.stamp(second(0), &walls, ME, ahead, VOTERS.into_iter());
-        assert_eq!(stamp, LogTime(1_000_001));
+        let timestamp = clock.stamp(second(0), &clocks, ME, ahead, VOTERS.into_iter());
+        assert_eq!(timestamp, LogTime(1_000_001));
     }
 
     /// Regression test (sharded swarm, seed 104): a new group still had a single replica when its
     /// node's clock jumped. Deadlines follow the group that is furthest ahead, so all other groups
     /// rejected every write.
     #[test]
-    fn one_clock_an_hour_ahead_moves_nothing_in_a_group_of_one_either() {
-        let (mut walls, mut clock) = (WallClocks::default(), GroupClock::default());
-        walls.hear(second(0), NodeId(2), LogTime(1_000_000));
-        walls.hear(second(0), NodeId(3), LogTime(1_000_001));
+    fn fast_clock_is_outvoted_in_single_voter_group() {
+        let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
+        clocks.hear(second(0), NodeId(2), LogTime(1_000_000));
+        clocks.hear(second(0), NodeId(3), LogTime(1_000_001));
         let ahead = LogTime(1_000_000 + 3_600_000);
-        let stamp = clock.stamp(second(0), &walls, ME, ahead, [ME].into_iter());
-        assert_eq!(stamp, LogTime(1_000_001));
+        let timestamp = clock.stamp(second(0), &clocks, ME, ahead, [ME].into_iter());
+        assert_eq!(timestamp, LogTime(1_000_001));
         // While partitioned, the node advances by elapsed monotonic time.
-        let stamp = clock.stamp(second(9), &walls, ME, ahead, [ME].into_iter());
-        assert_eq!(stamp, LogTime(1_009_001));
+        let timestamp = clock.stamp(second(9), &clocks, ME, ahead, [ME].into_iter());
+        assert_eq!(timestamp, LogTime(1_009_001));
     }
 
     /// Regression test (sharded swarm, seed 6286): the node of a single-replica group was
     /// partitioned and restarted with its clock an hour ahead, so it had no samples from peers.
     #[test]
-    fn a_node_that_has_heard_nobody_believes_its_clock_only_if_there_is_nobody() {
+    fn own_clock_is_trusted_only_without_peers() {
         let ahead = LogTime(1_000_000 + 3_600_000);
         for has_others in [true, false] {
-            let (mut walls, mut clock) = (WallClocks::default(), GroupClock::default());
+            let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
             if has_others {
-                walls.expect_others();
+                clocks.expect_others();
             }
             clock.advance(second(1), LogTime(1_000_000));
-            let stamp = clock.stamp(second(3), &walls, ME, ahead, [ME].into_iter());
-            assert_eq!(stamp, if has_others { LogTime(1_002_000) } else { ahead });
+            let timestamp = clock.stamp(second(3), &clocks, ME, ahead, [ME].into_iter());
+            assert_eq!(timestamp, if has_others { LogTime(1_002_000) } else { ahead });
         }
     }
 
     /// Regression test (sharded swarm, seed 4421): one clock was an hour ahead and then corrected,
     /// but its stale sample still counted when a second clock jumped.
     #[test]
-    fn a_clock_that_was_wrong_is_soon_forgotten() {
-        let (mut walls, mut clock) = (WallClocks::default(), GroupClock::default());
+    fn stale_bad_sample_expires() {
+        let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
         let (good, ahead) = (LogTime(1_000_000), LogTime(1_000_000 + 3_600_000));
         clock.advance(second(0), good);
-        walls.hear(second(0), NodeId(2), ahead);
-        walls.hear(second(3), NodeId(3), LogTime(good.0 + 3_000));
-        let stamp = clock.stamp(second(3), &walls, ME, ahead, VOTERS.into_iter());
-        assert_eq!(stamp, LogTime(good.0 + 3_000));
+        clocks.hear(second(0), NodeId(2), ahead);
+        clocks.hear(second(3), NodeId(3), LogTime(good.0 + 3_000));
+        let timestamp = clock.stamp(second(3), &clocks, ME, ahead, VOTERS.into_iter());
+        assert_eq!(timestamp, LogTime(good.0 + 3_000));
     }
 
     #[test]
-    fn time_goes_on_when_every_wall_clock_goes_back() {
-        let (mut walls, mut clock) = (WallClocks::default(), GroupClock::default());
+    fn log_time_advances_when_clocks_go_back() {
+        let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
         clock.advance(second(10), LogTime(5_000_000));
         for node in [NodeId(2), NodeId(3)] {
-            walls.hear(second(12), node, LogTime(1));
+            clocks.hear(second(12), node, LogTime(1));
         }
-        let stamp = clock.stamp(second(12), &walls, ME, LogTime(1), VOTERS.into_iter());
-        assert_eq!(stamp, LogTime(5_002_000));
+        let timestamp = clock.stamp(second(12), &clocks, ME, LogTime(1), VOTERS.into_iter());
+        assert_eq!(timestamp, LogTime(5_002_000));
     }
 
     #[test]
-    fn a_minority_of_clocks_is_not_believed() {
-        let (walls, mut clock) = (WallClocks::default(), GroupClock::default());
+    fn minority_of_clocks_is_ignored() {
+        let (clocks, mut clock) = (WallClocks::default(), GroupClock::default());
         clock.advance(second(1), LogTime(7_000));
-        let stamp = clock.stamp(second(1), &walls, ME, LogTime(99_000), VOTERS.into_iter());
-        assert_eq!(stamp, LogTime(7_000));
+        let timestamp = clock.stamp(second(1), &clocks, ME, LogTime(99_000), VOTERS.into_iter());
+        assert_eq!(timestamp, LogTime(7_000));
     }
 
     #[test]
-    fn old_samples_are_forgotten() {
-        let (mut walls, mut clock) = (WallClocks::default(), GroupClock::default());
-        walls.hear(second(0), NodeId(2), LogTime(50_000));
+    fn old_samples_expire() {
+        let (mut clocks, mut clock) = (WallClocks::default(), GroupClock::default());
+        clocks.hear(second(0), NodeId(2), LogTime(50_000));
         clock.advance(second(9), LogTime(1_000));
-        let stamp = clock.stamp(second(9), &walls, ME, LogTime(90_000), VOTERS.into_iter());
-        assert_eq!(stamp, LogTime(1_000));
+        let timestamp = clock.stamp(second(9), &clocks, ME, LogTime(90_000), VOTERS.into_iter());
+        assert_eq!(timestamp, LogTime(1_000));
     }
 }

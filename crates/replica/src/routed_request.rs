@@ -52,12 +52,12 @@ pub(crate) struct Routed {
 }
 
 impl Routed {
-    /// Renews the expired deadline of a local write that was never sent, counting from `present`.
+    /// Renews the expired deadline of a local write that was never sent, counting from `timestamp`.
     /// The deadline may have been assigned before the node knew the log time.
-    pub(crate) fn renewed(mut self, me: Incarnation, present: Option<LogTime>) -> Self {
-        if let (Ask::Write(write), Some(present), 0) = (&mut self.ask, present, self.attempts)
+    pub(crate) fn renewed(mut self, me: Incarnation, timestamp: Option<LogTime>) -> Self {
+        if let (Ask::Write(write), Some(timestamp), 0) = (&mut self.ask, timestamp, self.attempts)
             && write.client.incarnation == me
-            && let Some(proposal) = renewed(&write.proposal, present)
+            && let Some(proposal) = renew_deadline(&write.proposal, timestamp)
         {
             write.proposal = proposal;
         }
@@ -73,7 +73,7 @@ impl From<Question> for Routed {
 }
 
 /// Returns the proposal with a fresh deadline, if it is a write whose deadline has expired.
-pub(crate) fn renewed(proposal: &Bytes, log_time: LogTime) -> Option<Bytes> {
+pub(crate) fn renew_deadline(proposal: &Bytes, log_time: LogTime) -> Option<Bytes> {
     if Proposal::is_decision(proposal) {
         return None;
     }
@@ -96,14 +96,14 @@ pub(crate) fn failure(attempts: u32) -> Failure {
     }
 }
 
-/// Removes and returns the entries whose value matches `is_meant`, in key order.
+/// Removes and returns the entries whose value matches `predicate`, in key order.
 pub(crate) fn take_out<K: Copy + Ord, V>(
     map: &mut BTreeMap<K, V>,
-    mut is_meant: impl FnMut(&V) -> bool,
+    mut predicate: impl FnMut(&V) -> bool,
 ) -> Vec<(K, V)> {
-    let meant = map.iter().filter(|(_, value)| is_meant(value)).map(|(&key, _)| key);
-    let meant: Vec<K> = meant.collect();
-    meant.into_iter().filter_map(|key| map.remove_entry(&key)).collect()
+    let keys = map.iter().filter(|(_, value)| predicate(value)).map(|(&key, _)| key);
+    let keys: Vec<K> = keys.collect();
+    keys.into_iter().filter_map(|key| map.remove_entry(&key)).collect()
 }
 
 /// The reason why a group returns a request to the router.

@@ -112,75 +112,75 @@ impl WaitQueue {
     }
 
     /// Enqueues a client, unless it is already queued. Returns the keys to query.
-    pub(crate) fn add(&mut self, whom: WakeTarget, waiter: Waiter) -> Vec<Bytes> {
-        if self.places.contains_key(&whom) {
+    pub(crate) fn add(&mut self, target: WakeTarget, waiter: Waiter) -> Vec<Bytes> {
+        if self.places.contains_key(&target) {
             return Vec::new();
         }
-        let place = (waiter.since, waiter.client, whom);
+        let position = (waiter.since, waiter.client, target);
         let keys: Vec<Bytes> = waiter.attempts.iter().filter_map(first_key).collect();
-        self.places.insert(whom, place);
-        self.enter(place, &waiter);
-        self.waiters.insert(place, (waiter, None));
+        self.places.insert(target, position);
+        self.enter(position, &waiter);
+        self.waiters.insert(position, (waiter, None));
         keys
     }
 
     /// Adds a client to the queues of its keys.
-    fn enter(&mut self, place: QueuePosition, waiter: &Waiter) {
+    fn enter(&mut self, position: QueuePosition, waiter: &Waiter) {
         for (name, attempt) in by_key(&waiter.attempts) {
             let key = self.keys.entry(name).or_default();
             match key.wants.iter_mut().find(|(known, _)| known == attempt) {
-                Some((_, places)) => drop(places.insert(place)),
-                None => key.wants.push((attempt.clone(), BTreeSet::from([place]))),
+                Some((_, positions)) => drop(positions.insert(position)),
+                None => key.wants.push((attempt.clone(), BTreeSet::from([position]))),
             }
             if waiter.is_new {
-                key.new.insert(place);
+                key.new.insert(position);
             }
         }
     }
 
     /// Removes a client from the queues of its keys.
-    fn leave(&mut self, place: QueuePosition, attempts: &[Parsed]) {
+    fn leave(&mut self, position: QueuePosition, attempts: &[Parsed]) {
         for (name, _) in by_key(attempts) {
             let Some(key) = self.keys.get_mut(&name) else { continue };
-            key.new.remove(&place);
-            for (_, places) in &mut key.wants {
-                places.remove(&place);
+            key.new.remove(&position);
+            for (_, positions) in &mut key.wants {
+                positions.remove(&position);
             }
-            key.wants.retain(|(_, places)| !places.is_empty());
+            key.wants.retain(|(_, positions)| !positions.is_empty());
             self.forget(&name);
         }
     }
 
     fn forget(&mut self, name: &Bytes) {
-        let is_over =
+        let is_unused =
             |key: &KeyWaiters| key.wants.is_empty() && key.called == 0 && key.asked.is_none();
-        if self.keys.get(name).is_some_and(is_over) {
+        if self.keys.get(name).is_some_and(is_unused) {
             self.keys.remove(name);
         }
     }
 
     /// Dequeues a client. If it had been woken, returns the key to query, which may have an element
     /// for the next client.
-    pub(crate) fn remove(&mut self, whom: WakeTarget) -> Option<Bytes> {
-        let place = self.places.remove(&whom)?;
-        let (waiter, called) = self.waiters.remove(&place)?;
-        match called {
-            Some(called) => {
-                self.called.remove(&(waiter.client, place));
-                self.release_reservation(&called);
-                Some(called.key)
+    pub(crate) fn remove(&mut self, target: WakeTarget) -> Option<Bytes> {
+        let position = self.places.remove(&target)?;
+        let (waiter, woken) = self.waiters.remove(&position)?;
+        match woken {
+            Some(woken) => {
+                self.called.remove(&(waiter.client, position));
+                self.release_reservation(&woken);
+                Some(woken.key)
             }
             None => {
-                self.leave(place, &waiter.attempts);
+                self.leave(position, &waiter.attempts);
                 None
             }
         }
     }
 
-    fn release_reservation(&mut self, called: &WokenClient) {
-        if let Some(key) = self.keys.get_mut(&called.key) {
-            key.called -= i64::from(called.counts);
-            self.forget(&called.key);
+    fn release_reservation(&mut self, woken: &WokenClient) {
+        if let Some(key) = self.keys.get_mut(&woken.key) {
+            key.called -= i64::from(woken.counts);
+            self.forget(&woken.key);
         }
     }
 
@@ -192,10 +192,10 @@ impl WaitQueue {
     /// Completes a client's wake-ups once one of its commands has been applied. Returns the keys to
     /// query.
     pub(crate) fn came(&mut self, client: ClientId) -> Vec<Bytes> {
-        let all = (LogTime(0), ClientId::default(), WakeTarget::Here(0));
-        let called = self.called.range((client, all)..).take_while(|(other, _)| *other == client);
-        let whom: Vec<WakeTarget> = called.map(|(_, (_, _, whom))| *whom).collect();
-        whom.into_iter().filter_map(|whom| self.remove(whom)).collect()
+        let lowest = (LogTime(0), ClientId::default(), WakeTarget::Here(0));
+        let woken = self.called.range((client, lowest)..).take_while(|(other, _)| *other == client);
+        let target: Vec<WakeTarget> = woken.map(|(_, (_, _, target))| *target).collect();
+        target.into_iter().filter_map(|target| self.remove(target)).collect()
     }
 
     /// Starts a query of a key. Returns the attempts to evaluate: the query counts how many clients
@@ -203,9 +203,9 @@ impl WaitQueue {
     /// already outstanding.
     pub(crate) fn look(&mut self, name: &Bytes) -> Option<Vec<Parsed>> {
         let key = self.keys.get_mut(name)?;
-        let is_looked_at = key.asked.is_some();
-        key.is_changed = is_looked_at && !injected(InjectedBug::ChangeMissed);
-        if is_looked_at || key.wants.is_empty() {
+        let is_querying = key.asked.is_some();
+        key.is_changed = is_querying && !injected(InjectedBug::ChangeMissed);
+        if is_querying || key.wants.is_empty() {
             return None;
         }
         let attempts: Vec<Parsed> = key.wants.iter().map(|(attempt, _)| attempt.clone()).collect();
@@ -222,99 +222,102 @@ impl WaitQueue {
         now: Instant,
     ) -> (Vec<Wakeup>, bool) {
         let Some(key) = self.keys.get_mut(name) else { return (Vec::new(), false) };
-        let asked = key.asked.take().unwrap_or_default();
+        let queried = key.asked.take().unwrap_or_default();
         let new = std::mem::take(&mut key.new);
-        let mut calls = Vec::new();
+        let mut wakeups = Vec::new();
         // Wake the longest-waiting client that can be served, until there is none. A count of -1
         // means that the attempt would fail, and `i64::MAX` that it consumes no element.
         while let Some(key) = self.keys.get(name) {
-            let next = |(attempt, places): &(Parsed, BTreeSet<QueuePosition>)| {
-                let count = counts.get(asked.iter().position(|known| known == attempt)?)?;
+            let next = |(attempt, positions): &(Parsed, BTreeSet<QueuePosition>)| {
+                let count = counts.get(queried.iter().position(|known| known == attempt)?)?;
                 match count {
-                    -1 => places.intersection(&new).next().copied(),
+                    -1 => positions.intersection(&new).next().copied(),
                     count if *count > key.called && injected(InjectedBug::LastServedFirst) => {
-                        places.last().copied()
+                        positions.last().copied()
                     }
-                    count if *count > key.called => places.first().copied(),
+                    count if *count > key.called => positions.first().copied(),
                     _ => None,
                 }
-                .map(|place| (place, *count != i64::MAX))
+                .map(|position| (position, *count != i64::MAX))
             };
-            let Some((place, counts)) = key.wants.iter().filter_map(next).min() else { break };
-            calls.extend(self.call(name, place, counts, now));
+            let Some((position, reserves)) = key.wants.iter().filter_map(next).min() else { break };
+            wakeups.extend(self.call(name, position, reserves, now));
         }
         let is_changed = self.keys.get(name).is_some_and(|key| key.is_changed);
         self.forget(name);
-        (calls, is_changed)
+        (wakeups, is_changed)
     }
 
     fn call(
         &mut self,
         name: &Bytes,
-        place: QueuePosition,
-        counts: bool,
+        position: QueuePosition,
+        reserves: bool,
         now: Instant,
     ) -> Option<Wakeup> {
-        let (waiter, called) = self.waiters.get_mut(&place)?;
+        let (waiter, woken) = self.waiters.get_mut(&position)?;
         let attempt =
-            waiter.attempts.iter().position(|one| first_key(one).as_ref() == Some(name))?;
+            waiter.attempts.iter().position(|attempt| first_key(attempt).as_ref() == Some(name))?;
         let again_at = now + WAKEUP_TIMEOUT;
-        *called = Some(WokenClient { key: name.clone(), attempt, counts, times: 1, again_at });
+        *woken =
+            Some(WokenClient { key: name.clone(), attempt, counts: reserves, times: 1, again_at });
         waiter.is_new = false;
         let (client, attempts) = (waiter.client, waiter.attempts.clone());
-        self.called.insert((client, place));
+        self.called.insert((client, position));
         if let Some(key) = self.keys.get_mut(name) {
-            key.called += i64::from(counts);
+            key.called += i64::from(reserves);
         }
-        self.leave(place, &attempts);
-        Some(Wakeup { whom: place.2, attempt })
+        self.leave(position, &attempts);
+        Some(Wakeup { whom: position.2, attempt })
     }
 
     /// Returns when [`WaitQueue::overdue`] next has work to do.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let called =
-            self.called.iter().filter_map(|(_, place)| self.waiters.get(place)?.1.as_ref());
-        called.map(|called| called.again_at).min()
+        let woken =
+            self.called.iter().filter_map(|(_, position)| self.waiters.get(position)?.1.as_ref());
+        woken.map(|woken| woken.again_at).min()
     }
 
     /// Resends the wake-ups that have timed out, and releases their reservations so that other
     /// clients can be woken. Returns the wake-ups and the keys to query.
     pub(crate) fn overdue(&mut self, now: Instant) -> (Vec<Wakeup>, Vec<Bytes>) {
-        let (mut calls, mut keys) = (Vec::new(), Vec::new());
-        let for_ever = injected(InjectedBug::CalledForEver);
-        let places: Vec<QueuePosition> = self.called.iter().map(|(_, place)| *place).collect();
-        for place in places {
-            let Some((_, Some(called))) = self.waiters.get_mut(&place) else { continue };
-            if called.again_at > now {
+        let (mut wakeups, mut keys) = (Vec::new(), Vec::new());
+        let never_expires = injected(InjectedBug::CalledForEver);
+        let positions: Vec<QueuePosition> =
+            self.called.iter().map(|(_, position)| *position).collect();
+        for position in positions {
+            let Some((_, Some(woken))) = self.waiters.get_mut(&position) else { continue };
+            if woken.again_at > now {
                 continue;
             }
-            if called.times >= WAKEUPS_MAX && !for_ever {
-                keys.extend(self.remove(place.2));
+            if woken.times >= WAKEUPS_MAX && !never_expires {
+                keys.extend(self.remove(position.2));
                 continue;
             }
-            called.times += 1;
-            called.again_at = now + WAKEUP_TIMEOUT;
-            calls.push(Wakeup { whom: place.2, attempt: called.attempt });
-            if !for_ever && std::mem::take(&mut called.counts) {
-                let name = called.key.clone();
+            woken.times += 1;
+            woken.again_at = now + WAKEUP_TIMEOUT;
+            wakeups.push(Wakeup { whom: position.2, attempt: woken.attempt });
+            if !never_expires && std::mem::take(&mut woken.counts) {
+                let name = woken.key.clone();
                 if let Some(key) = self.keys.get_mut(&name) {
                     key.called -= 1;
                 }
                 keys.push(name);
             }
         }
-        (calls, keys)
+        (wakeups, keys)
     }
 
     /// Dequeues and returns all clients blocked on a key that this group no longer serves.
     pub(crate) fn dismiss(&mut self, name: &Bytes) -> Vec<WakeTarget> {
         let Some(key) = self.keys.get_mut(name) else { return Vec::new() };
         key.asked = None;
-        let places = key.wants.iter().flat_map(|(_, places)| places.iter().map(|place| place.2));
-        let whom: Vec<WakeTarget> = places.collect();
-        whom.iter().for_each(|whom| drop(self.remove(*whom)));
+        let positions =
+            key.wants.iter().flat_map(|(_, positions)| positions.iter().map(|position| position.2));
+        let target: Vec<WakeTarget> = positions.collect();
+        target.iter().for_each(|target| drop(self.remove(*target)));
         self.forget(name);
-        whom
+        target
     }
 }
 

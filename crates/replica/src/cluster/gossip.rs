@@ -219,8 +219,8 @@ impl GossipState {
         }
     }
 
-    /// Records a peer's announcement of the groups that it leads. Returns the groups whose leader or
-    /// voters have changed.
+    /// Records a peer's announcement of the groups that it leads. Returns the groups whose leader
+    /// or voters have changed.
     pub(crate) fn record_leaderships(&mut self, from: NodeId, led: Led) -> BTreeSet<GroupId> {
         let peer = self.peers.entry(from).or_default();
         peer.set_boot_id(led.life);

@@ -105,25 +105,25 @@ impl Core {
 // The leader's side.
 impl Core {
     /// Handles a blocked client's registration for a group that this node is believed to lead.
-    pub(super) fn enqueue_waiter(&mut self, group: GroupId, whom: WakeTarget, waiter: Waiter) {
+    pub(super) fn enqueue_waiter(&mut self, group: GroupId, target: WakeTarget, waiter: Waiter) {
         if !self.replicas.leads(group) {
-            return self.notify_waiter(whom, ForwardedAnswer::NotHere(self.gossip.epoch()));
+            return self.notify_waiter(target, ForwardedAnswer::NotHere(self.gossip.epoch()));
         }
-        let line = self.wait_queues.get_or_create(group);
+        let queue = self.wait_queues.get_or_create(group);
         if waiter.attempts.is_empty() {
-            let key = line.remove(whom);
+            let key = queue.remove(target);
             return self.query_keys(group, key);
         }
-        if line.len() >= self.config.waiting_max {
-            return self.notify_waiter(whom, ForwardedAnswer::Failed(Failure::Overloaded));
+        if queue.len() >= self.config.waiting_max {
+            return self.notify_waiter(target, ForwardedAnswer::Failed(Failure::Overloaded));
         }
-        let keys = line.add(whom, waiter);
-        self.notify_waiter(whom, ForwardedAnswer::Reply(Reply::Nil));
+        let keys = queue.add(target, waiter);
+        self.notify_waiter(target, ForwardedAnswer::Reply(Reply::Nil));
         self.query_keys(group, keys);
     }
 
-    fn notify_waiter(&mut self, whom: WakeTarget, answer: ForwardedAnswer) {
-        match whom {
+    fn notify_waiter(&mut self, target: WakeTarget, answer: ForwardedAnswer) {
+        match target {
             WakeTarget::Here(number) => self.on_registration_answer(number, &answer),
             WakeTarget::Node(node, asker) => self.frames.to(node).answer(asker, &answer),
         }
@@ -136,10 +136,10 @@ impl Core {
 
     /// Queries the state machine for the number of clients that each key can serve.
     fn query_keys(&mut self, group: GroupId, keys: impl IntoIterator<Item = Bytes>) {
-        let Some(line) = self.wait_queues.get_mut(group) else { return };
+        let Some(queue) = self.wait_queues.get_mut(group) else { return };
         let mut reads = Vec::new();
         for key in keys {
-            let Some(attempts) = line.look(&key) else { continue };
+            let Some(attempts) = queue.look(&key) else { continue };
             let caller = self.internal.register(InternalCaller::KeyQuery(group, key));
             let read = Read::Ready { attempts, watches: true };
             let to = Target::Replica(group);
@@ -158,9 +158,9 @@ impl Core {
         };
         let count = |reply| if let Reply::Integer(count) = reply { count } else { 0 };
         let counts: Vec<i64> = counts.into_iter().map(count).collect();
-        let Some(line) = self.wait_queues.get_mut(group) else { return };
-        let (calls, is_changed) = line.found(key, &counts, self.now);
-        self.send_wakeups(group, calls);
+        let Some(queue) = self.wait_queues.get_mut(group) else { return };
+        let (wakeups, is_changed) = queue.found(key, &counts, self.now);
+        self.send_wakeups(group, wakeups);
         if is_changed {
             self.query_keys(group, [key.clone()]);
         }
@@ -169,16 +169,16 @@ impl Core {
     /// Rejects the clients blocked on a key whose slot is not served here, so that they register
     /// again.
     pub(super) fn dismiss_waiters(&mut self, group: GroupId, key: &Bytes) {
-        let Some(line) = self.wait_queues.get_mut(group) else { return };
-        for whom in line.dismiss(key) {
-            self.notify_waiter(whom, ForwardedAnswer::NotHere(self.gossip.epoch()));
+        let Some(queue) = self.wait_queues.get_mut(group) else { return };
+        for target in queue.dismiss(key) {
+            self.notify_waiter(target, ForwardedAnswer::NotHere(self.gossip.epoch()));
         }
     }
 
-    fn send_wakeups(&mut self, group: GroupId, calls: Vec<Wakeup>) {
-        for Wakeup { whom, attempt } in calls {
+    fn send_wakeups(&mut self, group: GroupId, wakeups: Vec<Wakeup>) {
+        for Wakeup { whom: target, attempt } in wakeups {
             let attempt = i64::try_from(attempt).unwrap_or(i64::MAX);
-            self.notify_waiter(whom, ForwardedAnswer::Reply(Reply::Integer(attempt)));
+            self.notify_waiter(target, ForwardedAnswer::Reply(Reply::Integer(attempt)));
         }
         self.wait_queues.schedule_timeout(group);
     }

@@ -198,8 +198,8 @@ impl Core {
     }
 
     /// Reports a group's cluster version as of the last applied entry.
-    pub fn raised(&mut self, group: GroupId, level: ClusterVersion) {
-        self.with_group(group, |group, _| group.raised(level));
+    pub fn raised(&mut self, group: GroupId, version: ClusterVersion) {
+        self.with_group(group, |group, _| group.raised(version));
         self.gossip.routing_changed();
     }
 }

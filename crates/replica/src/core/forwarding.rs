@@ -132,18 +132,18 @@ impl Core {
     }
 
     /// Handles a request forwarded by a peer.
-    pub(super) fn on_forwarded_request(&mut self, from: NodeId, passed: Forwarded) {
-        let Forwarded { asker, group, wait_ms, what } = passed;
-        let is_here = self.replicas.serves(group);
-        let ask = match what {
+    pub(super) fn on_forwarded_request(&mut self, from: NodeId, forwarded: Forwarded) {
+        let Forwarded { asker, group, wait_ms, what: body } = forwarded;
+        let is_served = self.replicas.serves(group);
+        let request = match body {
             ForwardedRequest::Read(bytes) => Read::decode(&bytes).ok().map(Ask::Read),
             ForwardedRequest::Write(proposal) => decode_write(proposal).map(Ask::Write),
         };
-        let Some(ask) = ask.filter(|_| is_here) else {
+        let Some(request) = request.filter(|_| is_served) else {
             let answer = ForwardedAnswer::NotHere(self.gossip.epoch());
             return self.frames.to(from).answer(asker, &answer);
         };
-        if let Ask::Read(read) = &ask
+        if let Ask::Read(read) = &request
             && let Some(waiter) = Waiter::from_read(read)
         {
             return self.enqueue_waiter(group, WakeTarget::Node(from, asker), waiter);
@@ -156,7 +156,7 @@ impl Core {
         let routed = Routed {
             caller: self.internal.register(InternalCaller::Peer(from, asker)),
             to: Target::Group(group),
-            ask,
+            ask: request,
             give_up: self.now + wait,
             attempts: 0,
         };

@@ -168,10 +168,10 @@ impl Core {
     #[cfg(feature = "plants")]
     fn stop_clock(&mut self, now: Instant) -> Instant {
         const GAP_MAX: Duration = Duration::from_millis(100);
-        let shown = Instant(now.0.saturating_sub(self.stopped.as_micros() as u64));
-        let still = shown.since(self.now).saturating_sub(GAP_MAX);
+        let reading = Instant(now.0.saturating_sub(self.stopped.as_micros() as u64));
+        let skipped = reading.since(self.now).saturating_sub(GAP_MAX);
         if self.now > Instant(0) && injected(InjectedBug::LeaseClockStops) {
-            self.stopped += still;
+            self.stopped += skipped;
         }
         Instant(now.0.saturating_sub(self.stopped.as_micros() as u64))
     }
@@ -205,29 +205,29 @@ impl Core {
                         group.forwarded(from, (client, seq), &write, node);
                     });
                 }
-                PeerMessage::Refused(group, client, seq, why) => {
+                PeerMessage::Refused(group, client, seq, reason) => {
                     self.with_group(group, |group, node| {
-                        group.refused(from, (client, seq), why, node);
+                        group.on_refusal(from, (client, seq), reason, node);
                     });
                 }
                 PeerMessage::Info(info) => self.on_node_info(from, info),
-                PeerMessage::News(news) => self.on_gossip(from, news),
+                PeerMessage::News(summary) => self.on_gossip(from, summary),
                 PeerMessage::Led(led) => self.on_leaderships(from, led),
                 PeerMessage::Configuration(configuration) => {
                     self.adopt_configuration(configuration);
                 }
-                PeerMessage::Ask(passed) => {
+                PeerMessage::Ask(request) => {
                     let seen = &mut self.seen_frames;
                     if !*is_first.get_or_insert_with(|| seen.is_first(from, frame.checksum())) {
                         continue;
                     }
-                    self.on_forwarded_request(from, passed);
+                    self.on_forwarded_request(from, request);
                 }
                 PeerMessage::Answer(asker, answer) => self.on_forwarded_answer(from, asker, answer),
                 PeerMessage::Asked(kind) => self.effects.push(Effect::Asked(kind)),
                 PeerMessage::Usage(groups) => self.receive_usage(groups),
                 PeerMessage::Hush => self.pause_local_io(),
-                PeerMessage::Work(work) => self.load.record_report(from, work, self.now),
+                PeerMessage::Work(report) => self.load.record_report(from, report, self.now),
                 PeerMessage::Published(published) => self.on_published(from, published),
             }
         }
@@ -312,7 +312,7 @@ impl Core {
         }
         let frames = self.frames.take(self.wall);
         for &(node, _) in &frames {
-            self.failure_detector.sent(self.now, node);
+            self.failure_detector.record_sent(self.now, node);
         }
         frames
     }

@@ -19,13 +19,14 @@ impl Core {
     /// # Errors
     /// Fails if the recovered state is inconsistent.
     pub fn open(&mut self, opened: Opened) -> Result<(), RestartError> {
-        let Opened { group, raft, recovered, applied, level, log_time, next_due, seed } = opened;
+        let Opened { group, raft, recovered, applied, level: version, log_time, next_due, seed } =
+            opened;
         let me = raft.me;
         let raft = Raft::new(raft, recovered, seed, self.now)?;
         let config = self.config.clone();
-        let state = AppliedState { applied, level, log_time, next_due };
+        let state = AppliedState { applied, level: version, log_time, next_due };
         let mut replica = Group::new(group, config, me, raft, state, self.now);
-        replica.starts(self.nodes.me().readiness == Readiness::Starting);
+        replica.set_starting(self.nodes.me().readiness == Readiness::Starting);
         self.replicas.insert(group, replica);
         self.refresh_voters(group);
         self.refresh_space_of(group);
@@ -114,9 +115,9 @@ impl Core {
 impl Core {
     /// Reports that a log batch is durable.
     pub fn persisted(&mut self, group: GroupId, receipt: Receipt) {
-        let has_news =
+        let has_output =
             self.with_group_clean(group, |group, node| group.persisted(node.now, receipt));
-        if has_news == Some(true) {
+        if has_output == Some(true) {
             self.replicas.mark_dirty(group);
         }
     }
@@ -136,11 +137,11 @@ impl Core {
         outcomes: Vec<Outcome>,
     ) {
         self.complete_wakeups(group, &outcomes);
-        let goes_on = self.with_group_clean(group, |group, node| {
+        let needs_flush = self.with_group_clean(group, |group, node| {
             let needs_timer_reset = group.applied(node.now, applied, log_time, next_due);
             group.outcomes(outcomes, log_time, node) || needs_timer_reset
         });
-        match goes_on {
+        match needs_flush {
             Some(true) => self.replicas.mark_dirty(group),
             // The common case: the group needs no flush.
             Some(false) => self.replicas.update_pending_writes(group),
@@ -149,8 +150,8 @@ impl Core {
     }
 
     /// Completes an [`Effect::Rehearse`].
-    pub fn rehearsed(&mut self, group: GroupId, rehearsal: Speculation) {
-        self.rehearsed_with_trace(group, rehearsal, ScriptTrace::default());
+    pub fn rehearsed(&mut self, group: GroupId, speculation: Speculation) {
+        self.rehearsed_with_trace(group, speculation, ScriptTrace::default());
     }
 
     /// Completes an [`Effect::Rehearse`]. If the batch takes effect, `trace` is emitted as
@@ -158,10 +159,10 @@ impl Core {
     pub fn rehearsed_with_trace(
         &mut self,
         group: GroupId,
-        rehearsal: Speculation,
+        speculation: Speculation,
         trace: ScriptTrace,
     ) {
-        self.with_group(group, |group, node| group.rehearsed(rehearsal, trace, node));
+        self.with_group(group, |group, node| group.rehearsed(speculation, trace, node));
     }
 
     /// Releases the messages of the [script entries that took
@@ -273,7 +274,7 @@ impl Core {
     /// zero for an unknown group. Unlike [`Core::log_time`], it includes time that passed while all
     /// nodes were down.
     pub fn stamp(&mut self, group: GroupId) -> LogTime {
-        let Some(found) = self.replicas.get_mut(group) else { return LogTime(0) };
-        found.stamp(self.now, self.wall, self.nodes.id(), self.nodes.clocks())
+        let Some(replica) = self.replicas.get_mut(group) else { return LogTime(0) };
+        replica.stamp(self.now, self.wall, self.nodes.id(), self.nodes.clocks())
     }
 }

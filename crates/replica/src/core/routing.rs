@@ -39,32 +39,32 @@ use crate::routing::forwarding::InFlight;
 // Submission.
 impl Core {
     /// Submits a request.
-    pub fn request(&mut self, to: Target, caller: Caller, ask: Ask) {
-        self.accept_request(to, caller, ask, 0);
+    pub fn request(&mut self, to: Target, caller: Caller, request: Ask) {
+        self.accept_request(to, caller, request, 0);
     }
 
     /// Resubmits a request. A retried write may already have been applied, so unlike a new write it
     /// keeps an expired deadline, and fails with
     /// [`Failure::Unknown`](kontiki_session::Failure::Unknown).
-    pub fn retry(&mut self, to: Target, caller: Caller, ask: Ask) {
-        let attempts = u32::from(matches!(ask, Ask::Write(_)));
-        self.accept_request(to, caller, ask, attempts);
+    pub fn retry(&mut self, to: Target, caller: Caller, request: Ask) {
+        let attempts = u32::from(matches!(request, Ask::Write(_)));
+        self.accept_request(to, caller, request, attempts);
     }
 
-    fn accept_request(&mut self, to: Target, caller: Caller, ask: Ask, attempts: u32) {
+    fn accept_request(&mut self, to: Target, caller: Caller, request: Ask, attempts: u32) {
         // A single-group store keeps no load statistics.
         if let (Target::Slot(slot), Some(_)) = (to, self.gossip.epoch()) {
             self.load.count_request(slot);
         }
-        let ask = match ask {
+        let request = match request {
             Ask::Read(read @ Read::Wait { .. }) => return self.register_blocked(to, caller, read),
-            ask => ask,
+            request => request,
         };
         let has_scripts =
-            matches!(&ask, Ask::Write(write) if Proposal::is_rehearsed(&write.proposal));
-        let more = if has_scripts { SCRIPT_MAX } else { Duration::ZERO };
-        let give_up = self.now + self.config.request_timeout + more;
-        self.route(Routed { caller, to, ask, give_up, attempts });
+            matches!(&request, Ask::Write(write) if Proposal::is_rehearsed(&write.proposal));
+        let script_timeout = if has_scripts { SCRIPT_MAX } else { Duration::ZERO };
+        let deadline = self.now + self.config.request_timeout + script_timeout;
+        self.route(Routed { caller, to, ask: request, give_up: deadline, attempts });
     }
 
     /// Sets whether reads are disk-bound. If so, [`Effect::Expect`] announces reads for
@@ -104,13 +104,14 @@ impl Core {
                 }
             };
         }
-        let is_here = self.replicas.get(group).is_some_and(|group| !group.is_removed());
-        if matches!(routed.to, Target::Replica(_)) || !is_here && !self.gossip.is_known_group(group)
+        let is_local = self.replicas.get(group).is_some_and(|group| !group.is_removed());
+        if matches!(routed.to, Target::Replica(_))
+            || !is_local && !self.gossip.is_known_group(group)
         {
             self.fail(routed.caller, failure(routed.attempts));
         } else {
-            let present = self.with_group_clean(group, |group, node| group.present(node));
-            self.forward(group, routed.renewed(self.nodes.me().incarnation, present));
+            let timestamp = self.with_group_clean(group, |group, node| group.present(node));
+            self.forward(group, routed.renewed(self.nodes.me().incarnation, timestamp));
         }
     }
 
@@ -122,12 +123,12 @@ impl Core {
         if routed.caller.is_inward() || matches!(routed.to, Target::Replica(_)) {
             return false;
         }
-        let saves_a_disk = || {
+        let improves_cache_locality = || {
             self.forwarder.prefers_leader_cache(self.now)
                 && matches!(routed.to, Target::Slot(_))
                 && self.gossip.leads_data_group()
         };
-        (read.counts_down() || saves_a_disk() || self.maxmemory.tracks_access())
+        (read.counts_down() || improves_cache_locality() || self.maxmemory.tracks_access())
             && self.leader(group).is_some_and(|leader| leader.node != self.nodes.id())
     }
 
@@ -135,8 +136,8 @@ impl Core {
     pub(super) fn reject_if_overloaded(&mut self, routed: &Routed) -> bool {
         let is_overloaded = self.routed_requests() >= self.config.waiting_max;
         if is_overloaded {
-            let is_sure = routed.attempts == 0;
-            let failure = if is_sure { Failure::Overloaded } else { Failure::Unknown };
+            let is_definite = routed.attempts == 0;
+            let failure = if is_definite { Failure::Overloaded } else { Failure::Unknown };
             self.fail(routed.caller, failure);
         }
         is_overloaded
@@ -198,9 +199,9 @@ impl Core {
 
     /// Resubmits reads that were deferred on behalf of their caller, with a fresh timeout.
     pub fn again(&mut self, reads: Vec<Question>) {
-        let give_up = self.now + self.config.request_timeout;
+        let deadline = self.now + self.config.request_timeout;
         for question in reads {
-            self.route(Routed { give_up, ..Routed::from(question) });
+            self.route(Routed { give_up: deadline, ..Routed::from(question) });
         }
     }
 
@@ -208,8 +209,8 @@ impl Core {
     /// its gate.
     pub fn barred(&mut self, group: GroupId, reads: Vec<(Question, Slot, Gate)>) {
         for (question, slot, gate) in reads {
-            let (routed, why) = (question.into(), ReturnReason::Closed(slot, gate));
-            self.queues.returned.push_back(Returned { group, routed, why });
+            let (routed, reason) = (question.into(), ReturnReason::Closed(slot, gate));
+            self.queues.returned.push_back(Returned { group, routed, why: reason });
         }
     }
 
@@ -227,12 +228,12 @@ impl Core {
     }
 
     fn on_returned(&mut self, returned: Returned) {
-        let Returned { group, mut routed, why } = returned;
+        let Returned { group, mut routed, why: reason } = returned;
         if routed.caller.is_inward() {
             match self.internal.remove(routed.caller.ticket) {
                 None => return,
                 Some(InternalCaller::Peer(node, asker)) => {
-                    let answer = match why {
+                    let answer = match reason {
                         ReturnReason::Closed(slot, gate) => ForwardedAnswer::Closed { slot, gate },
                         ReturnReason::SentBack => ForwardedAnswer::SentBack,
                         ReturnReason::Moved | ReturnReason::Gone => {
@@ -243,7 +244,7 @@ impl Core {
                 }
                 Some(InternalCaller::Probe(caller, to)) => {
                     routed.caller = caller;
-                    self.on_probe_result(to, matches!(why, ReturnReason::SentBack));
+                    self.on_probe_result(to, matches!(reason, ReturnReason::SentBack));
                 }
                 Some(InternalCaller::KeyQuery(group, key)) => {
                     return self.dismiss_waiters(group, &key);
@@ -253,7 +254,7 @@ impl Core {
                 }
             }
         }
-        match why {
+        match reason {
             ReturnReason::Moved | ReturnReason::Gone => self.route(routed),
             ReturnReason::SentBack => self.retry_later(routed),
             ReturnReason::Closed(slot, gate) => {
@@ -280,8 +281,8 @@ impl Core {
             (Target::Slot(_), _) => self.park(routed, true),
             (Target::Group(_) | Target::Replica(_), Gate::Away) => {
                 // The request is addressed to this group, so it cannot be rerouted.
-                let is_sure = routed.attempts <= 1;
-                let failure = if is_sure { Failure::NotHere } else { Failure::Unknown };
+                let is_definite = routed.attempts <= 1;
+                let failure = if is_definite { Failure::NotHere } else { Failure::Unknown };
                 self.fail(routed.caller, failure);
             }
             (Target::Group(_) | Target::Replica(_), _) => self.retry_later(routed),

@@ -62,7 +62,7 @@ fn effects(core: &mut Core) -> Vec<Effect> {
 
 /// Otherwise, after a crash, the old replica's log records would be mistaken for the new one's.
 #[test]
-fn another_replica_begins_when_the_one_before_is_closed() {
+fn replacement_is_created_only_after_close() {
     let mut core = node();
     core.open(opened(replica(1))).unwrap();
     core.remove(GROUP, replica(5));
@@ -80,14 +80,14 @@ fn another_replica_begins_when_the_one_before_is_closed() {
 
 /// The known leader may be stale, and the next leader's announcement may be lost.
 #[test]
-fn a_client_that_waits_is_registered_with_another_node_if_one_does_not_lead() {
+fn blocked_client_tries_next_node() {
     let mut core = node();
     for (from, leads) in [(2, true), (3, false)] {
-        let life = BootId { incarnation: Incarnation(from), boot: 1 };
+        let boot_id = BootId { incarnation: Incarnation(from), boot: 1 };
         let group = LedGroup { group: GROUP, term: Term(1), voters: vec![NodeId(2), NodeId(3)] };
         let groups = if leads { vec![group] } else { Vec::new() };
         let mut frame = FrameBuilder::default();
-        frame.led(&Led { life, from: 0, to: 1, groups });
+        frame.led(&Led { life: boot_id, from: 0, to: 1, groups });
         core.receive(NodeId(from), frame.take(LogTime(0)).unwrap()).unwrap();
     }
     wait_for_a_key(&mut core);
@@ -102,7 +102,7 @@ fn a_client_that_waits_is_registered_with_another_node_if_one_does_not_lead() {
 }
 
 #[test]
-fn a_client_for_whom_its_own_node_had_no_room_waits_there_later() {
+fn blocked_client_retries_full_local_queue() {
     let mut core = node();
     core.config.waiting_max = 1;
     let membership = Arc::new(Membership::new([replica(1)], []));
@@ -116,22 +116,22 @@ fn a_client_for_whom_its_own_node_had_no_room_waits_there_later() {
     }
     assert!(core.replicas.leads(GROUP));
     let asker = Asker { life: BootId { incarnation: Incarnation(2), boot: 1 }, number: 1 };
-    let from_another_node = |core: &mut Core, read: Read| {
+    let register_remote = |core: &mut Core, read: Read| {
         let mut bytes = Vec::new();
         read.encode(&mut bytes);
-        let what = ForwardedRequest::Read(bytes.into());
+        let body = ForwardedRequest::Read(bytes.into());
         let mut frame = FrameBuilder::default();
-        frame.ask(&Forwarded { asker, group: GROUP, wait_ms: 0, what });
+        frame.ask(&Forwarded { asker, group: GROUP, wait_ms: 0, what: body });
         core.receive(NodeId(2), frame.take(LogTime(0)).unwrap()).unwrap();
         looked_at(core)
     };
-    let looks = from_another_node(&mut core, waiting(&["LPOP", "k"])).unwrap();
-    let nothing = Reply::Array(vec![Reply::Integer(0)]);
-    core.answered(vec![(looks, Answer::Reply(nothing))]);
+    let query_caller = register_remote(&mut core, waiting(&["LPOP", "k"])).unwrap();
+    let no_elements = Reply::Array(vec![Reply::Integer(0)]);
+    core.answered(vec![(query_caller, Answer::Reply(no_elements))]);
 
     wait_for_a_key(&mut core);
     assert_eq!(looked_at(&mut core), None);
-    from_another_node(&mut core, waiting(&[]));
+    register_remote(&mut core, waiting(&[]));
     core.set_time(core.now + GroupConfig::default().retry_interval, LogTime(0));
     core.tick();
     assert!(looked_at(&mut core).is_some());
@@ -176,9 +176,8 @@ fn looked_at(core: &mut Core) -> Option<Caller> {
 /// Builds the registration of a client blocked on `command`, or its cancellation if `command` is
 /// empty.
 fn waiting(command: &[&'static str]) -> Read {
-    let words: Vec<Bytes> =
-        command.iter().map(|word| Bytes::from_static(word.as_bytes())).collect();
-    let attempts = kontiki_kv::command::parse(&words, 0).into_iter().collect();
+    let args: Vec<Bytes> = command.iter().map(|arg| Bytes::from_static(arg.as_bytes())).collect();
+    let attempts = kontiki_kv::command::parse(&args, 0).into_iter().collect();
     Read::Wait { client: ClientId::default(), since: LogTime(0), is_new: true, attempts }
 }
 
@@ -193,16 +192,16 @@ fn passed_on(core: &mut Core) -> (NodeId, Asker) {
     for (to, frame) in core.take_frames() {
         let (_, mut frame) = Frame::open(frame).unwrap();
         while let Some(message) = frame.next_message().unwrap() {
-            if let PeerMessage::Ask(passed) = message {
-                return (to, passed.asker);
+            if let PeerMessage::Ask(request) = message {
+                return (to, request.asker);
             }
         }
     }
-    panic!("nobody was asked");
+    panic!("no request was forwarded");
 }
 
 #[test]
-fn a_node_that_comes_back_with_space_is_believed() {
+fn disk_space_change_across_restart_is_seen() {
     let mut core = node();
     let other = Member::new(NodeId(2), Incarnation(2), ReplicaId(1));
     let membership = Arc::new(Membership::new(vec![replica(1), other], Vec::new()));
@@ -216,12 +215,12 @@ fn a_node_that_comes_back_with_space_is_believed() {
         (2, StorageSpace::Enough),
         (3, StorageSpace::Reserved),
     ] {
-        let life = BootId { incarnation: Incarnation(2), boot };
+        let boot_id = BootId { incarnation: Incarnation(2), boot };
         core.nodes.record_contact(NodeId(2), LogTime(0), core.now);
         core.on_gossip(
             NodeId(2),
             Gossip {
-                life,
+                life: boot_id,
                 epoch: None,
                 led: 0,
                 log_time: LogTime(0),

@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn applying_earlier_entries_does_not_allow_another_tick() {
+    fn only_one_tick_is_in_flight() {
         let mut ticks = Ticks::default();
         ticks.proposed(at(0), Index(7));
         assert!(!ticks.applied(at(1), Index(6), true));
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_is_worked_off_with_bounded_pauses() {
+    fn backlog_pauses_are_bounded() {
         let mut ticks = Ticks::default();
         ticks.proposed(at(0), Index(1));
         ticks.applied(at(5), Index(1), true);

@@ -62,8 +62,8 @@ impl Group {
             return changed(node, [caller], &Err(failure));
         }
         let change = Change { callers: vec![caller], kind, give_up: node.now + CHANGE_TIMEOUT };
-        if let Some(before) = self.change.replace(change) {
-            changed(node, before.callers, &Err(unfinished(before.kind)));
+        if let Some(superseded) = self.change.replace(change) {
+            changed(node, superseded.callers, &Err(unfinished(superseded.kind)));
         }
         self.drive_change(node);
     }
@@ -79,24 +79,24 @@ impl Group {
         }
         let status = self.raft.status();
         let voters = &status.membership.voters;
-        let votes = |node| voters.iter().any(|voter| voter.node == node);
-        let is_there = |node, incarnation| {
+        let has_voter = |node| voters.iter().any(|voter| voter.node == node);
+        let is_voter = |node, incarnation| {
             voters.iter().any(|voter| voter.node == node && voter.incarnation == incarnation)
         };
         match kind {
-            ChangeKind::Add(node, incarnation) if is_there(node, incarnation) => {
+            ChangeKind::Add(node, incarnation) if is_voter(node, incarnation) => {
                 Err(ChangeFailure::Senseless("the node is already a voter of the group"))
             }
-            ChangeKind::Add(node, _) if votes(node) && voters.len() == 1 => {
+            ChangeKind::Add(node, _) if has_voter(node) && voters.len() == 1 => {
                 Err(ChangeFailure::Senseless("the node is the group's last voter"))
             }
             ChangeKind::Remove(node) if !status.membership.members().any(|m| m.node == node) => {
                 Err(ChangeFailure::Senseless("the node has no replica of the group"))
             }
-            ChangeKind::Remove(node) if votes(node) && voters.len() == 1 => {
+            ChangeKind::Remove(node) if has_voter(node) && voters.len() == 1 => {
                 Err(ChangeFailure::Senseless("the node is the group's last voter"))
             }
-            ChangeKind::Transfer(node) if !votes(node) => {
+            ChangeKind::Transfer(node) if !has_voter(node) => {
                 Err(ChangeFailure::Senseless("the node has no voting replica of the group"))
             }
             ChangeKind::Transfer(node) if node != status.me.node => may_take_over(&status, node),
@@ -108,8 +108,8 @@ impl Group {
     pub(super) fn abandon_change(&mut self, node: &mut Node<'_>) {
         if let Some(change) = self.change.take() {
             // A leader that was removing itself has succeeded.
-            let done = change.kind == ChangeKind::Remove(node.id);
-            let result = if done { Ok(()) } else { Err(unfinished(change.kind)) };
+            let has_succeeded = change.kind == ChangeKind::Remove(node.id);
+            let result = if has_succeeded { Ok(()) } else { Err(unfinished(change.kind)) };
             changed(node, change.callers, &result);
         }
     }
@@ -117,7 +117,7 @@ impl Group {
     /// Advances the change in progress.
     pub(super) fn drive_change(&mut self, node: &mut Node<'_>) {
         let Some(change) = self.change.take() else { return };
-        let done = match change.kind {
+        let result = match change.kind {
             ChangeKind::Transfer(to) => match self.leader {
                 Some(leader) if leader.node == to => Ok(true),
                 Some(leader) if leader.node != node.id => Err(unfinished(change.kind)),
@@ -130,7 +130,7 @@ impl Group {
             ChangeKind::Add(to, incarnation) => self.drive_add(to, incarnation, node.now),
             ChangeKind::Remove(from) => self.drive_remove(from, node.now),
         };
-        let done = match done {
+        let result = match result {
             Ok(true) => Ok(()),
             Err(failure) => Err(failure),
             Ok(false) if change.give_up <= node.now => Err(unfinished(change.kind)),
@@ -139,7 +139,7 @@ impl Group {
                 return;
             }
         };
-        changed(node, change.callers, &done);
+        changed(node, change.callers, &result);
     }
 
     fn drive_add(
@@ -154,18 +154,18 @@ impl Group {
             return Ok(false);
         }
         let (mut voters, mut learners) = (membership.voters.clone(), membership.learners.clone());
-        if let Some(at) = voters.iter().position(|voter| voter.node == to) {
-            if voters.get(at).is_some_and(|voter| voter.incarnation == incarnation) {
+        if let Some(position) = voters.iter().position(|voter| voter.node == to) {
+            if voters.get(position).is_some_and(|voter| voter.incarnation == incarnation) {
                 return Ok(true);
             }
             // The voter's data directory is gone, along with its votes. Remove it first, since the
             // new incarnation could otherwise vote twice.
-            voters.remove(at);
+            voters.remove(position);
             return self.reconfigure(now, voters, learners, status.membership_id);
         }
         let learner = learners.iter().position(|learner| learner.node == to);
         // Promote the learner once it has caught up, or add it if there is none.
-        match learner.map(|at| learners[at]) {
+        match learner.map(|position| learners[position]) {
             Some(learner) if learner.incarnation == incarnation => {
                 let caught_up = status
                     .peers
@@ -268,6 +268,6 @@ fn changed(
     callers: impl IntoIterator<Item = Caller>,
     result: &Result<(), ChangeFailure>,
 ) {
-    let told = |caller| Effect::Changed { caller, result: result.clone() };
-    node.effects.extend(callers.into_iter().map(told));
+    let effect = |caller| Effect::Changed { caller, result: result.clone() };
+    node.effects.extend(callers.into_iter().map(effect));
 }

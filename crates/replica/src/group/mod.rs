@@ -183,7 +183,7 @@ pub(crate) struct Group {
     role: Role,
     term: Term,
     leader: Option<Member>,
-    /// Whether the node is still starting; see [`Group::starts`].
+    /// Whether the node is still starting; see [`Group::set_starting`].
     starts: bool,
     /// The last entry sent to the apply stage. `lag` buffers the committed entries after it.
     handed: Index,
@@ -252,7 +252,7 @@ impl Group {
         state: AppliedState,
         now: Instant,
     ) -> Self {
-        let AppliedState { applied, level, log_time, next_due } = state;
+        let AppliedState { applied, level: version, log_time, next_due } = state;
         let mut clock = GroupClock::default();
         clock.advance(now, log_time);
         let mut group = Self {
@@ -268,7 +268,7 @@ impl Group {
             handed: applied.index,
             lag: Lag::default(),
             applied,
-            level,
+            level: version,
             raising: Index(0),
             next_due,
             ticks: Ticks::default(),
@@ -313,8 +313,8 @@ impl Group {
     /// lags the leader's, or the node is starting and has much of its log left to apply.
     pub(crate) fn is_behind(&self) -> bool {
         let is_voter = || self.raft.membership().is_voter(self.me);
-        let applies = || self.starts && self.raft.leader().is_some() && !self.has_applied();
-        !self.is_leader() && (!is_voter() || self.raft.lacks() > LAG_ENTRIES_MAX || applies())
+        let is_replaying = || self.starts && self.raft.leader().is_some() && !self.has_applied();
+        !self.is_leader() && (!is_voter() || self.raft.lacks() > LAG_ENTRIES_MAX || is_replaying())
     }
 
     fn has_applied(&self) -> bool {
@@ -332,8 +332,8 @@ impl Group {
     }
 
     /// Sets whether the node is still starting.
-    pub(crate) fn starts(&mut self, starts: bool) {
-        self.starts = starts;
+    pub(crate) fn set_starting(&mut self, is_starting: bool) {
+        self.starts = is_starting;
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -397,9 +397,9 @@ impl Group {
         now: Instant,
         wall: LogTime,
         me: NodeId,
-        walls: &WallClocks,
+        clocks: &WallClocks,
     ) -> LogTime {
-        self.clock.stamp(now, walls, me, wall, self.voters.iter().copied())
+        self.clock.stamp(now, clocks, me, wall, self.voters.iter().copied())
     }
 
     /// Estimates the leader's current timestamp from the locally sampled clocks. The applied log
@@ -436,8 +436,8 @@ impl Group {
     }
 
     /// Records an applied cluster version upgrade.
-    pub(crate) fn raised(&mut self, level: ClusterVersion) {
-        self.level = level;
+    pub(crate) fn raised(&mut self, version: ClusterVersion) {
+        self.level = version;
     }
 
     /// Handles a durable log batch. Returns whether the Raft core has new output.
@@ -487,8 +487,8 @@ impl Group {
     /// Returns the bytes of log that a restart would replay, assuming that a recent request to
     /// persist succeeds.
     pub(crate) fn unpersisted_bytes(&self, now: Instant) -> u64 {
-        let asked = self.persist_asked.filter(|(_, at)| now.since(*at) < PERSIST_MAX);
-        let persisted = asked.map_or(self.persisted, |(upto, _)| upto.max(self.persisted));
+        let request = self.persist_asked.filter(|(_, at)| now.since(*at) < PERSIST_MAX);
+        let persisted = request.map_or(self.persisted, |(upto, _)| upto.max(self.persisted));
         self.raft.log_bytes_after(persisted)
     }
 
@@ -503,15 +503,15 @@ impl Group {
     /// Returns whether the log was truncated.
     pub(crate) fn cut_log(&mut self) -> bool {
         let tail = self.log_keep / LOG_PARTS;
-        let had = self.raft.matched_by_all().unwrap_or_else(|| self.raft.index_before(tail));
-        let upto = self.persisted.min(had.max(self.raft.index_before(self.log_keep)));
+        let replicated = self.raft.matched_by_all().unwrap_or_else(|| self.raft.index_before(tail));
+        let upto = self.persisted.min(replicated.max(self.raft.index_before(self.log_keep)));
         let dropped = self.raft.log_bytes().saturating_sub(self.raft.log_bytes_after(upto));
         // Each truncation costs a log record of its own.
-        let worth = dropped > tail / LOG_PARTS;
-        if worth {
+        let is_worthwhile = dropped > tail / LOG_PARTS;
+        if is_worthwhile {
             self.raft.compact(upto);
         }
-        worth
+        is_worthwhile
     }
 
     /// Fires the expired timers.
@@ -532,8 +532,8 @@ impl Group {
     /// writes (rule "log time").
     fn tick_log_time(&mut self, node: &mut Node<'_>) {
         let due = |group: &Self| group.next_due.is_some_and(|due| group.log_time(node.now) >= due);
-        let may = self.ticks.earliest() <= node.now && !self.scripts.hold_others();
-        if self.role == Role::Leader && may && due(self) {
+        let may_propose = self.ticks.earliest() <= node.now && !self.scripts.hold_others();
+        if self.role == Role::Leader && may_propose && due(self) {
             self.propose_tick(node);
         }
     }
@@ -543,14 +543,14 @@ impl Group {
         self.raft.next_deadline().min(self.own_deadline(now))
     }
 
-    /// Returns whether a timer set for `set` can be kept: it fires early enough, and is still
+    /// Returns whether a timer set for `scheduled` can be kept: it fires early enough, and is still
     /// needed.
-    pub(crate) fn is_timed_by(&self, set: Instant, now: Instant) -> bool {
-        set > now
-            && set < Instant::MAX
+    pub(crate) fn is_timed_by(&self, scheduled: Instant, now: Instant) -> bool {
+        scheduled > now
+            && scheduled < Instant::MAX
             && !self.raft.is_quiet()
-            && self.raft.next_deadline_before(set).is_none()
-            && self.own_deadline(now) >= set
+            && self.raft.next_deadline_before(scheduled).is_none()
+            && self.own_deadline(now) >= scheduled
     }
 
     fn own_deadline(&self, now: Instant) -> Instant {
@@ -581,8 +581,8 @@ impl Group {
         if self.has_waiting() {
             // Writes that a leader already has are resent only after `retry_after`, so check less
             // often.
-            let are_given = self.writes.are_given() && self.reads.len() == 0;
-            let wait = match are_given && self.change.is_none() {
+            let are_dispatched = self.writes.are_given() && self.reads.len() == 0;
+            let wait = match are_dispatched && self.change.is_none() {
                 true => self.config.retry_after / 4,
                 false => self.config.retry_interval,
             };
@@ -665,12 +665,12 @@ impl Group {
         leader: Option<Member>,
         node: &mut Node<'_>,
     ) {
-        let other_leader = leader != self.leader || term != self.term;
+        let has_new_leader = leader != self.leader || term != self.term;
         (self.role, self.term, self.leader) = (role, term, leader);
         node.places.push(self.id);
         node.effects.push(Effect::Role { group: self.id, role, term, leader });
         self.refresh_voters();
-        if other_leader {
+        if has_new_leader {
             self.ticks = Ticks::default();
             self.checking = Index(0);
             self.forget_scripts();

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_proposed_entry_releases_its_side_effects_and_only_once() {
+    fn side_effects_are_released_once() {
         let mut outbox = Outbox::default();
         for index in 1..=3 {
             outbox.proposed(id(1, index), vec![Effect::Traced(Box::default())]);

@@ -70,12 +70,12 @@ impl Group {
         let token = self.reads.next_token;
         if self.raft.read(node.now, token).is_ok() {
             self.reads.next_token += 1;
-            let gathered = std::mem::take(&mut self.reads.gathering);
+            let queued = std::mem::take(&mut self.reads.gathering);
             if node.reads_are_slow {
-                let reads = gathered.iter().map(|question| question.read.clone()).collect();
+                let reads = queued.iter().map(|question| question.read.clone()).collect();
                 node.effects.push(Effect::Expect { group: self.id, reads });
             }
-            self.reads.asked.insert(token, gathered);
+            self.reads.asked.insert(token, queued);
         }
     }
 
@@ -98,11 +98,11 @@ impl Group {
     /// Emits the reads whose index has been sent to the apply stage. The stage works in order, so
     /// it will have applied that index before it executes them.
     pub(super) fn release_reads(&mut self, node: &mut Node<'_>) {
-        let mut handed = self.handed;
+        let mut last_emitted = self.handed;
         if injected(InjectedBug::ReadBeforeApply) {
-            handed = Index(u64::MAX - 1);
+            last_emitted = Index(u64::MAX - 1);
         }
-        let later = self.reads.confirmed.split_off(&handed.next());
+        let later = self.reads.confirmed.split_off(&last_emitted.next());
         let ready = std::mem::replace(&mut self.reads.confirmed, later);
         for reads in ready.into_values() {
             self.reads.count -= reads.len();
@@ -118,17 +118,17 @@ impl Group {
         }
     }
 
-    /// Returns to the router the reads whose target matches `are_meant`.
+    /// Returns to the router the reads whose target matches `predicate`.
     pub(super) fn give_back_reads(
         &mut self,
-        why: ReturnReason,
-        are_meant: &mut dyn FnMut(Target) -> bool,
+        reason: ReturnReason,
+        predicate: &mut dyn FnMut(Target) -> bool,
         node: &mut Node<'_>,
     ) {
         let (group, before) = (self.id, node.returned.len());
         for list in self.reads.lists() {
-            for question in list.extract_if(.., |question| are_meant(question.to)) {
-                node.returned.push_back(Returned { group, routed: question.into(), why });
+            for question in list.extract_if(.., |question| predicate(question.to)) {
+                node.returned.push_back(Returned { group, routed: question.into(), why: reason });
             }
         }
         self.reads.count -= node.returned.len() - before;

@@ -100,20 +100,20 @@ pub(super) struct Scripts {
 impl Scripts {
     /// Returns whether an urgent batch blocks all other proposals.
     pub(super) fn hold_others(&self) -> bool {
-        let is_on_its_way = |batch: &Batch| batch.pace == Pace::Urgent && batch.entry.is_none();
-        !self.urgent.is_empty() || self.batches.values().any(is_on_its_way)
+        let is_blocking = |batch: &Batch| batch.pace == Pace::Urgent && batch.entry.is_none();
+        !self.urgent.is_empty() || self.batches.values().any(is_blocking)
     }
 
-    fn has_begun(&self, is_meant: impl Fn(Pace) -> bool) -> usize {
-        self.batches.values().filter(|batch| is_meant(batch.pace)).count()
+    fn has_begun(&self, predicate: impl Fn(Pace) -> bool) -> usize {
+        self.batches.values().filter(|batch| predicate(batch.pace)).count()
     }
 
     /// Requeues writes for another speculative execution.
     fn again(&mut self, writes: impl IntoIterator<Item = QueuedScript>, pace: Pace) {
-        for mut taken in writes {
-            taken.tries += 1;
-            let is_slow = pace == Pace::Slow && taken.tries < SLOW_TRIES;
-            if is_slow { &mut self.slow } else { &mut self.urgent }.push_back(taken);
+        for mut script in writes {
+            script.tries += 1;
+            let is_slow = pace == Pace::Slow && script.tries < SLOW_TRIES;
+            if is_slow { &mut self.slow } else { &mut self.urgent }.push_back(script);
         }
     }
 }
@@ -132,10 +132,10 @@ fn take_batch(
     batch: &mut Vec<QueuedScript>,
     unfinished: &BTreeSet<Id>,
 ) {
-    let mut bytes: usize = batch.iter().map(|taken| taken.proposal.len()).sum();
+    let mut bytes: usize = batch.iter().map(|script| script.proposal.len()).sum();
     let mut blocked = Vec::new();
     while let Some(next) = queue.pop_front() {
-        let is_in_batch = |id: &Id| batch.iter().rev().any(|taken| taken.id == *id);
+        let is_in_batch = |id: &Id| batch.iter().rev().any(|script| script.id == *id);
         if next.predecessor().is_some_and(|id| unfinished.contains(&id) && !is_in_batch(&id)) {
             blocked.push(next);
             continue;
@@ -147,7 +147,7 @@ fn take_batch(
         }
         batch.push(next);
     }
-    blocked.into_iter().rev().for_each(|taken| queue.push_front(taken));
+    blocked.into_iter().rev().for_each(|script| queue.push_front(script));
 }
 
 impl Group {
@@ -158,15 +158,16 @@ impl Group {
         id: Id,
         from: Option<NodeId>,
         proposal: &Bytes,
-        at: Instant,
+        received_at: Instant,
     ) -> bool {
         let follows = |after| self.scripts.known.contains(&(id.0, after));
         if !Proposal::is_rehearsed(proposal) && !Proposal::after(proposal).is_some_and(follows) {
             return false;
         }
         if self.scripts.known.insert(id) {
-            let taken = QueuedScript { id, from, proposal: proposal.clone(), at, tries: 0 };
-            self.scripts.waiting.push_back(taken);
+            let script =
+                QueuedScript { id, from, proposal: proposal.clone(), at: received_at, tries: 0 };
+            self.scripts.waiting.push_back(script);
         }
         true
     }
@@ -174,11 +175,11 @@ impl Group {
     /// Queues a forwarded write until the urgent batch is in the log. Returns `false` if the queue
     /// is full.
     pub(super) fn hold(&mut self, from: NodeId, id: Id, proposal: &Bytes) -> bool {
-        let may = self.scripts.held.len() < HELD_MAX;
-        if may {
+        let has_room = self.scripts.held.len() < HELD_MAX;
+        if has_room {
             self.scripts.held.push((from, id, proposal.clone()));
         }
-        may
+        has_room
     }
 
     /// Starts the batches that are ready to run.
@@ -198,14 +199,14 @@ impl Group {
             self.begin_batch(writes, pace, node);
         }
         while self.scripts.has_begun(|pace| pace == Pace::Slow) < SLOW_MAX
-            && let Some(taken) = self.scripts.slow.pop_front()
+            && let Some(script) = self.scripts.slow.pop_front()
         {
-            self.begin_batch(vec![taken], Pace::Slow, node);
+            self.begin_batch(vec![script], Pace::Slow, node);
         }
     }
 
     fn begin_batch(&mut self, writes: Vec<QueuedScript>, pace: Pace, node: &mut Node<'_>) {
-        let Some(first) = writes.first().map(|taken| taken.at) else { return };
+        let Some(first) = writes.first().map(|script| script.at) else { return };
         let log_time = self.stamp(node.now, node.wall, node.id, node.walls);
         let scripts = &mut self.scripts;
         scripts.last += 1;
@@ -216,7 +217,7 @@ impl Group {
             log_time,
             pace,
             left: SCRIPT_MAX.saturating_sub(node.now.since(first)),
-            writes: writes.iter().map(|taken| taken.proposal.clone()).collect(),
+            writes: writes.iter().map(|script| script.proposal.clone()).collect(),
         });
         scripts.batches.insert(
             scripts.last,
@@ -228,61 +229,61 @@ impl Group {
     /// that did not complete.
     pub(crate) fn rehearsed(
         &mut self,
-        rehearsal: Speculation,
+        speculation: Speculation,
         trace: ScriptTrace,
         node: &mut Node<'_>,
     ) {
-        if rehearsal.term != self.term || !self.is_leader() {
+        if speculation.term != self.term || !self.is_leader() {
             return;
         }
-        let Some(batch) = self.scripts.batches.remove(&rehearsal.batch) else { return };
+        let Some(batch) = self.scripts.batches.remove(&speculation.batch) else { return };
         let Batch { pace, writes, was_full, .. } = batch;
-        let mut carried_out = Vec::new();
+        let mut executed = Vec::new();
         let mut side_effects = Vec::new();
-        let (mut put_off, mut successors) = (BTreeSet::new(), Vec::new());
+        let (mut deferred, mut successors) = (BTreeSet::new(), Vec::new());
         if !trace.is_empty() {
             side_effects.push(Effect::Traced(Box::new(trace)));
         }
-        for (mut taken, fate) in writes.into_iter().zip(rehearsal.fates) {
-            match fate {
-                Ok(said) => {
-                    side_effects.extend(said.into_iter().map(|said| Effect::Said(said.into())));
-                    carried_out.push(taken);
+        for (mut script, outcome) in writes.into_iter().zip(speculation.fates) {
+            match outcome {
+                Ok(messages) => {
+                    side_effects
+                        .extend(messages.into_iter().map(|message| Effect::Said(message.into())));
+                    executed.push(script);
                 }
                 Err(SpeculationFailure::Slow) => {
-                    taken.tries = 0;
-                    put_off.insert(taken.id);
-                    match taken.predecessor().is_some_and(|id| put_off.contains(&id)) {
-                        true => successors.push(taken),
-                        false => self.scripts.slow.push_back(taken),
+                    script.tries = 0;
+                    deferred.insert(script.id);
+                    match script.predecessor().is_some_and(|id| deferred.contains(&id)) {
+                        true => successors.push(script),
+                        false => self.scripts.slow.push_back(script),
                     }
                 }
                 Err(SpeculationFailure::Stale | SpeculationFailure::NotAlone) => {
-                    self.scripts.again([taken], pace)
+                    self.scripts.again([script], pace)
                 }
             }
         }
-        successors.into_iter().rev().for_each(|taken| self.scripts.waiting.push_front(taken));
-        if let Some(entry) = rehearsal.entry {
+        successors.into_iter().rev().for_each(|script| self.scripts.waiting.push_front(script));
+        if let Some(entry) = speculation.entry {
             // If the store was already full when the batch began, the execution rejected individual
             // commands instead.
             let has_memory = !entry.needs_memory || !was_full;
             match has_memory.then(|| self.propose(&entry.proposal, node)) {
-                None => self.refuse_scripts(carried_out, Refusal::OutOfMemory, node),
+                None => self.refuse_scripts(executed, Refusal::OutOfMemory, node),
                 Some(Ok(id)) => {
-                    for from in carried_out.iter().filter_map(|taken| taken.from) {
+                    for from in executed.iter().filter_map(|script| script.from) {
                         self.raft.commit_is_awaited(from, id.index);
                     }
                     self.outbox.proposed(id, side_effects);
-                    let batch =
-                        Batch { pace, writes: carried_out, entry: Some(id.index), was_full };
-                    self.scripts.batches.insert(rehearsal.batch, batch);
+                    let batch = Batch { pace, writes: executed, entry: Some(id.index), was_full };
+                    self.scripts.batches.insert(speculation.batch, batch);
                 }
                 Some(Err(Reason::StorageFull)) => {
-                    self.refuse_scripts(carried_out, Refusal::StorageFull, node);
+                    self.refuse_scripts(executed, Refusal::StorageFull, node);
                 }
                 // Temporary: the log will have room, or another leader will take over.
-                Some(Err(_)) => self.scripts.again(carried_out, pace),
+                Some(Err(_)) => self.scripts.again(executed, pace),
             }
         }
         // Release the writes that were queued behind an urgent batch.
@@ -295,14 +296,14 @@ impl Group {
         self.begin_scripts(node);
     }
 
-    fn refuse_scripts(&mut self, writes: Vec<QueuedScript>, why: Refusal, node: &mut Node<'_>) {
+    fn refuse_scripts(&mut self, writes: Vec<QueuedScript>, reason: Refusal, node: &mut Node<'_>) {
         for QueuedScript { id, from, .. } in writes {
             self.scripts.known.remove(&id);
             match from {
                 Some(from) => {
-                    node.frames.to(from).refused(self.id, id.0, id.1, why);
+                    node.frames.to(from).refused(self.id, id.0, id.1, reason);
                 }
-                None => self.refused(node.id, id, why, node),
+                None => self.on_refusal(node.id, id, reason, node),
             }
         }
     }
@@ -320,20 +321,20 @@ impl Group {
             return;
         }
         let applied = self.applied.index;
-        let is_over = |batch: &Batch| batch.entry.is_some_and(|entry| entry <= applied);
+        let is_applied = |batch: &Batch| batch.entry.is_some_and(|entry| entry <= applied);
         let batches = self.scripts.batches.iter();
-        let over: Vec<u64> =
-            batches.filter(|(_, batch)| is_over(batch)).map(|(&number, _)| number).collect();
-        for number in over {
+        let finished: Vec<u64> =
+            batches.filter(|(_, batch)| is_applied(batch)).map(|(&number, _)| number).collect();
+        for number in finished {
             let Some(Batch { pace, writes, .. }) = self.scripts.batches.remove(&number) else {
                 continue;
             };
-            let (again, done): (Vec<_>, Vec<_>) =
-                writes.into_iter().partition(|taken| stale.contains(&taken.id));
-            for taken in done {
-                self.scripts.known.remove(&taken.id);
+            let (conflicted, done): (Vec<_>, Vec<_>) =
+                writes.into_iter().partition(|script| stale.contains(&script.id));
+            for script in done {
+                self.scripts.known.remove(&script.id);
             }
-            self.scripts.again(again, pace);
+            self.scripts.again(conflicted, pace);
         }
         self.begin_scripts(node);
     }

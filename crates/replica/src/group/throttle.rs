@@ -43,8 +43,8 @@ impl Throttle {
     /// Starts or renews throttling of `slots`.
     pub(super) fn begin(&mut self, slots: SlotSet, now: Instant) {
         let until = now + THROTTLE_DURATION;
-        match self.moves.iter_mut().find(|slowed| slowed.slots == slots) {
-            Some(slowed) => slowed.until = until,
+        match self.moves.iter_mut().find(|limiter| limiter.slots == slots) {
+            Some(limiter) => limiter.until = until,
             None => self.moves.push(ThrottledSlots { slots, until, paid_at: now }),
         }
     }
@@ -58,23 +58,23 @@ impl Throttle {
         if self.moves.is_empty() {
             return true;
         }
-        self.moves.retain(|slowed| slowed.until > now);
+        self.moves.retain(|limiter| limiter.until > now);
         let Ok(Proposal { body: Body::Write(request), .. }) = Proposal::decode(proposal) else {
             return true;
         };
-        let found = self.moves.iter_mut().find(|slowed| slowed.slots.contains(request.slot));
-        let Some(slowed) = found else { return true };
+        let matching = self.moves.iter_mut().find(|limiter| limiter.slots.contains(request.slot));
+        let Some(limiter) = matching else { return true };
         if matches!(Write::decode(&request.command), Ok(Write::Steward { .. })) {
             // An ownership command has no key, and may be the one that ends the migration.
             return true;
         }
-        if slowed.paid_at > now + BURST {
+        if limiter.paid_at > now + BURST {
             self.held += 1;
             return false;
         }
         let bytes = request.command.len() as u64;
         let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_SECOND);
-        slowed.paid_at = slowed.paid_at.max(now) + cost;
+        limiter.paid_at = limiter.paid_at.max(now) + cost;
         true
     }
 }
@@ -108,28 +108,28 @@ mod tests {
     }
 
     #[test]
-    fn writers_of_slowed_slots_keep_to_the_rate_and_others_do_not_notice() {
+    fn limits_only_throttled_slots() {
         let slot = |number| Slot::new(number).unwrap();
-        let mut slow = Throttle::default();
+        let mut throttle = Throttle::default();
         let at = |millis: u64| Instant(millis * 1000);
-        assert!(slow.admits(&append(slot(5), 1 << 20), at(0)));
-        slow.begin(SlotSet::range(slot(5), slot(9)), at(0));
-        let mut taken = 0;
+        assert!(throttle.admits(&append(slot(5), 1 << 20), at(0)));
+        throttle.begin(SlotSet::range(slot(5), slot(9)), at(0));
+        let mut admitted = 0;
         for millis in 0..900 {
-            while slow.admits(&append(slot(7), 64 << 10), at(millis)) {
-                taken += 64 << 10;
+            while throttle.admits(&append(slot(7), 64 << 10), at(millis)) {
+                admitted += 64 << 10;
             }
-            assert!(slow.admits(&append(slot(10), 1 << 20), at(millis)));
+            assert!(throttle.admits(&append(slot(10), 1 << 20), at(millis)));
         }
         let expected = BYTES_PER_SECOND * 920 / 1000;
-        assert!((expected..expected + (128 << 10)).contains(&taken), "{taken} of {expected}");
-        assert!(slow.held() >= 900);
+        assert!((expected..expected + (128 << 10)).contains(&admitted), "{admitted} of {expected}");
+        assert!(throttle.held() >= 900);
         // Commands that end a migration are never throttled.
         let call = Write::Steward { call: Bytes::from_static(b"a") };
-        assert!(slow.admits(&proposal(slot(5), &call), at(899)));
+        assert!(throttle.admits(&proposal(slot(5), &call), at(899)));
         // Throttling expires unless it is renewed.
-        assert!(!slow.admits(&append(slot(7), 64 << 10), at(899)));
-        assert!(slow.admits(&append(slot(7), 64 << 20), at(1001)));
-        assert!(slow.admits(&append(slot(7), 64 << 20), at(1001)));
+        assert!(!throttle.admits(&append(slot(7), 64 << 10), at(899)));
+        assert!(throttle.admits(&append(slot(7), 64 << 20), at(1001)));
+        assert!(throttle.admits(&append(slot(7), 64 << 20), at(1001)));
     }
 }

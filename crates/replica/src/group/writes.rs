@@ -13,7 +13,7 @@ use kontiki_types::{ClientId, ClusterVersion, Index, Instant, LogId, LogTime, No
 use super::{Group, Node};
 use crate::ownership::level_of_call;
 use crate::peer::Refusal;
-use crate::routed_request::{ReturnReason, Returned, Routed, failure, renewed, take_out};
+use crate::routed_request::{ReturnReason, Returned, Routed, failure, renew_deadline, take_out};
 
 type Id = (ClientId, Seq);
 
@@ -89,10 +89,10 @@ impl Writes {
         self.refused.insert(id, pending.after());
     }
 
-    /// Returns the predecessor to use in place of `before`, if that write was rejected: the latest
+    /// Returns the replacement for `predecessor`, if that write was rejected: the latest
     /// earlier write that was not, or `Some(None)` if there is none.
-    fn before_refused(&self, client: ClientId, before: Seq) -> Option<Option<Seq>> {
-        let mut earlier = *self.refused.get(&(client, before))?;
+    fn before_refused(&self, client: ClientId, predecessor: Seq) -> Option<Option<Seq>> {
+        let mut earlier = *self.refused.get(&(client, predecessor))?;
         while let Some(after) = earlier.and_then(|seq| self.refused.get(&(client, seq))) {
             earlier = *after;
         }
@@ -110,7 +110,7 @@ impl Pending {
         caller: Caller,
         to: Target,
         proposal: Bytes,
-        give_up: Instant,
+        deadline: Instant,
         attempts: u32,
     ) -> Self {
         Self {
@@ -122,16 +122,16 @@ impl Pending {
             is_new: attempts == 0,
             skipped: false,
             full_until: None,
-            give_up,
+            give_up: deadline,
             #[cfg(feature = "plants")]
             index: kontiki_types::Index(0),
         }
     }
 
     fn into_routed(self, (client, seq): Id) -> Routed {
-        let Self { caller, to, proposal, give_up, attempts, .. } = self;
-        let ask = Ask::Write(SessionWrite { client, seq, proposal });
-        Routed { caller, to, ask, give_up, attempts }
+        let Self { caller, to, proposal, give_up: deadline, attempts, .. } = self;
+        let request = Ask::Write(SessionWrite { client, seq, proposal });
+        Routed { caller, to, ask: request, give_up: deadline, attempts }
     }
 
     /// Returns the error to report if the write times out.
@@ -168,8 +168,9 @@ impl Pending {
     /// pending here. Then this replica has seen every entry that holds the write, none took effect,
     /// and none ever will, given the expired deadline. A copy in another group's log still could.
     fn renew(&mut self, log_time: LogTime) -> bool {
-        let may_be = self.is_new && !self.skipped;
-        let Some(renewed) = may_be.then(|| renewed(&self.proposal, log_time)).flatten() else {
+        let is_safe = self.is_new && !self.skipped;
+        let Some(renewed) = is_safe.then(|| renew_deadline(&self.proposal, log_time)).flatten()
+        else {
             return false;
         };
         self.proposal = renewed;
@@ -191,8 +192,8 @@ impl Group {
     /// Accepts a write and dispatches it to the leader.
     pub(super) fn write(&mut self, id: Id, mut pending: Pending, node: &mut Node<'_>) {
         if self.writes.len() >= self.config.waiting_max {
-            let is_sure = pending.attempts == 0;
-            let failure = if is_sure { Failure::Overloaded } else { Failure::Unknown };
+            let is_definite = pending.attempts == 0;
+            let failure = if is_definite { Failure::Overloaded } else { Failure::Unknown };
             return node.fail(pending.caller, failure);
         }
         // A client may retry a rejected write.
@@ -205,15 +206,15 @@ impl Group {
                 return node.fail(pending.caller, failure);
             }
         }
-        if let Some(before) = self.writes.pending.insert(id, pending) {
+        if let Some(previous) = self.writes.pending.insert(id, pending) {
             // This is a retry, by a native client or by a peer that got no answer. Only the latest
             // call is awaited, but the earlier attempts still count.
             if let Some(pending) = self.writes.pending.get_mut(&id) {
-                pending.attempts += before.attempts;
-                pending.is_new &= before.is_new;
-                pending.skipped |= before.skipped;
+                pending.attempts += previous.attempts;
+                pending.is_new &= previous.is_new;
+                pending.skipped |= previous.skipped;
             }
-            node.fail(before.caller, Failure::Superseded);
+            node.fail(previous.caller, Failure::Superseded);
         }
     }
 
@@ -278,13 +279,13 @@ impl Group {
         proposal: &[u8],
         node: &mut Node<'_>,
     ) -> Result<LogId, Reason> {
-        let stamp = self.stamp(node.now, node.wall, node.id, node.walls);
-        let mut stamped = Proposal::for_log(proposal, self.level);
-        if Proposal::restamp(&mut stamped, stamp).is_err() {
+        let timestamp = self.stamp(node.now, node.wall, node.id, node.walls);
+        let mut entry = Proposal::for_log(proposal, self.level);
+        if Proposal::restamp(&mut entry, timestamp).is_err() {
             return Err(Reason::TooLarge);
         }
-        let stamped = Bytes::from(stamped);
-        let proposed = match self.raft.propose(node.now, stamped) {
+        let entry = Bytes::from(entry);
+        let proposed = match self.raft.propose(node.now, entry) {
             // Deletions may use the disk reserve, or a full disk could never be freed.
             Err(Refused { payload, reason: Reason::StorageFull })
                 if Proposal::only_frees(&payload) =>
@@ -304,12 +305,12 @@ impl Group {
             || level_of(proposal).is_some_and(|needed| needed <= self.level)
     }
 
-    /// Proposes an upgrade to cluster version `level`, if the group's is lower.
-    pub(crate) fn raise(&mut self, level: ClusterVersion, node: &mut Node<'_>) {
-        if level <= self.level || !self.is_leader() || self.applied.index < self.raising {
+    /// Proposes an upgrade to cluster version `version`, if the group's is lower.
+    pub(crate) fn raise(&mut self, version: ClusterVersion, node: &mut Node<'_>) {
+        if version <= self.level || !self.is_leader() || self.applied.index < self.raising {
             return;
         }
-        let proposal = Proposal::level(LogTime(0), level).to_bytes();
+        let proposal = Proposal::level(LogTime(0), version).to_bytes();
         if let Ok(id) = self.propose(&proposal, node) {
             self.raising = id.index;
         }
@@ -337,8 +338,8 @@ impl Group {
     /// Proposes a consistency check.
     pub(crate) fn propose_check(&mut self, node: &mut Node<'_>) {
         let from = self.checked.map_or(0, |checked| checked.next);
-        let before = self.checked.map(|checked| (checked.at, checked.sum));
-        let check = Check { from, before };
+        let previous = self.checked.map(|checked| (checked.at, checked.sum));
+        let check = Check { from, before: previous };
         let proposal = Proposal::check(kontiki_types::LogTime(0), check).to_bytes();
         if let Ok(id) = self.propose(&proposal, node) {
             self.checking = id.index;
@@ -376,24 +377,30 @@ impl Group {
         {
             return;
         }
-        let why = match self.propose(proposal, node) {
+        let reason = match self.propose(proposal, node) {
             Ok(id) => return self.raft.commit_is_awaited(from, id.index),
             Err(Reason::Full | Reason::TooLarge) => Refusal::Overloaded,
             Err(Reason::StorageFull) => Refusal::StorageFull,
             Err(_) => Refusal::NotLeader,
         };
-        node.frames.to(from).refused(self.id, id.0, id.1, why);
+        node.frames.to(from).refused(self.id, id.0, id.1, reason);
     }
 
     /// Handles the leader's rejection of a forwarded write.
-    pub(crate) fn refused(&mut self, from: NodeId, id: Id, why: Refusal, node: &mut Node<'_>) {
+    pub(crate) fn on_refusal(
+        &mut self,
+        from: NodeId,
+        id: Id,
+        reason: Refusal,
+        node: &mut Node<'_>,
+    ) {
         let Some(pending) = self.writes.pending.get_mut(&id) else { return };
         if !matches!(pending.given, Some((_, to, _)) if to == from) {
             return;
         }
         pending.given = None;
         self.writes.are_left = true;
-        let failure = match why {
+        let failure = match reason {
             Refusal::NotLeader => return,
             Refusal::Overloaded => {
                 pending.full_until = Some(node.now + self.config.retry_after / FULL_PART);
@@ -419,7 +426,7 @@ impl Group {
         log_time: LogTime,
         node: &mut Node<'_>,
     ) -> bool {
-        let (mut sent_back, mut given_back) = (false, false);
+        let (mut needs_dispatch, mut was_returned) = (false, false);
         let mut stale = BTreeSet::new();
         for outcome in outcomes {
             // If the entry took effect, its side effects were released before.
@@ -429,8 +436,8 @@ impl Group {
             let id = self.waits_for_index(id, outcome.index);
             match outcome.verdict {
                 Verdict::SentBack => {
-                    given_back = true;
-                    sent_back |= self.sent_back(id, node);
+                    was_returned = true;
+                    needs_dispatch |= self.sent_back(id, node);
                     continue;
                 }
                 Verdict::Stale => {
@@ -438,7 +445,7 @@ impl Group {
                     continue;
                 }
                 Verdict::Closed { slot, gate } => {
-                    given_back = true;
+                    was_returned = true;
                     self.give_back(id, ReturnReason::Closed(slot, gate), node);
                     continue;
                 }
@@ -447,7 +454,7 @@ impl Group {
                         && pending.renew(log_time)
                     {
                         pending.given = None;
-                        sent_back = true;
+                        needs_dispatch = true;
                         continue;
                     }
                 }
@@ -465,7 +472,7 @@ impl Group {
             };
             node.answer(pending.caller, answer);
         }
-        if sent_back {
+        if needs_dispatch {
             // Dispatch is in sequence order, so missing predecessors go first.
             self.dispatch_pending(node);
         }
@@ -473,7 +480,7 @@ impl Group {
         if !self.has_waiting() {
             self.raft.keep_awake(node.now, false);
         }
-        sent_back || given_back
+        needs_dispatch || was_returned
     }
 
     /// Handles a write whose predecessor on the slot is missing from the log.
@@ -491,10 +498,10 @@ impl Group {
             }
             return true;
         }
-        let before = after.map(|after| (id.0, after));
-        match before.and_then(|before| self.writes.pending.get_mut(&before)) {
-            Some(before) => {
-                before.given = None;
+        let predecessor = after.map(|after| (id.0, after));
+        match predecessor.and_then(|predecessor| self.writes.pending.get_mut(&predecessor)) {
+            Some(predecessor) => {
+                predecessor.given = None;
                 true
             }
             None => {
@@ -505,24 +512,28 @@ impl Group {
     }
 
     /// Returns to the router a write whose entry had no effect.
-    fn give_back(&mut self, id: Id, why: ReturnReason, node: &mut Node<'_>) {
+    fn give_back(&mut self, id: Id, reason: ReturnReason, node: &mut Node<'_>) {
         if let Some(pending) = self.writes.pending.remove(&id) {
             let routed = pending.into_routed(id);
-            node.returned.push_back(Returned { group: self.id, routed, why });
+            node.returned.push_back(Returned { group: self.id, routed, why: reason });
         }
     }
 
-    /// Returns to the router the writes whose target matches `are_meant`.
+    /// Returns to the router the writes whose target matches `predicate`.
     pub(super) fn give_back_writes(
         &mut self,
-        why: ReturnReason,
-        are_meant: &mut dyn FnMut(Target) -> bool,
+        reason: ReturnReason,
+        predicate: &mut dyn FnMut(Target) -> bool,
         node: &mut Node<'_>,
     ) {
         let group = self.id;
-        let meant = take_out(&mut self.writes.pending, |pending| are_meant(pending.to));
-        for (id, pending) in meant {
-            node.returned.push_back(Returned { group, routed: pending.into_routed(id), why });
+        let matching = take_out(&mut self.writes.pending, |pending| predicate(pending.to));
+        for (id, pending) in matching {
+            node.returned.push_back(Returned {
+                group,
+                routed: pending.into_routed(id),
+                why: reason,
+            });
         }
     }
 
@@ -576,8 +587,8 @@ impl Group {
     /// for too long.
     pub(super) fn retry_writes(&mut self, node: &mut Node<'_>) {
         let bytes: usize = self.writes.pending.values().map(|write| write.proposal.len()).sum();
-        let slowness = u32::try_from(bytes / SLOW_BYTES).unwrap_or(u32::MAX);
-        let retry_after = self.config.retry_after.saturating_mul(slowness.saturating_add(1));
+        let factor = u32::try_from(bytes / SLOW_BYTES).unwrap_or(u32::MAX);
+        let retry_after = self.config.retry_after.saturating_mul(factor.saturating_add(1));
         self.writes.pending.retain(|_, pending| {
             if pending.give_up <= node.now {
                 node.fail(pending.caller, pending.failure());
@@ -610,7 +621,7 @@ pub fn level_of(proposal: &Bytes) -> Option<ClusterVersion> {
             Write::Steward { call } => level_of_call(&call),
             write => Some(write.level()),
         },
-        Body::Level(level) => Some(level),
+        Body::Level(version) => Some(version),
         Body::Rehearsed(_) | Body::Evict(_) => Some(ClusterVersion::SECOND),
         Body::Tick | Body::Slots(_) | Body::Check(_) => Some(ClusterVersion::FIRST),
     }

@@ -47,21 +47,21 @@ impl Usage {
     /// evict is within the quota. Returns `None` if the groups that cannot evict exceed the limit
     /// by themselves.
     pub(crate) fn quota(&self, limit: u64) -> Option<u64> {
-        let mut left = limit;
+        let mut remaining = limit;
         let mut sizes = Vec::new();
         for usage in self.iter() {
             match usage.is_exhausted {
-                true => left = left.checked_sub(usage.size)?,
+                true => remaining = remaining.checked_sub(usage.size)?,
                 false => sizes.push(usage.size),
             }
         }
         sizes.sort_unstable();
         for (smaller, size) in sizes.iter().enumerate() {
-            let share = left / (sizes.len() - smaller) as u64;
+            let share = remaining / (sizes.len() - smaller) as u64;
             if *size > share {
                 return Some(share);
             }
-            left -= size;
+            remaining -= size;
         }
         Some(u64::MAX)
     }
@@ -82,25 +82,25 @@ mod tests {
     }
 
     #[test]
-    fn one_group_may_use_what_the_others_leave() {
+    fn group_may_use_spare_memory() {
         assert_eq!(usage(&[(850, false), (50, false), (0, false)]).quota(900), Some(u64::MAX));
         assert_eq!(usage(&[(870, false), (50, false), (0, false)]).quota(900), Some(850));
     }
 
     #[test]
-    fn only_the_largest_groups_evict_and_their_quota_is_stable() {
+    fn only_largest_groups_evict() {
         assert_eq!(usage(&[(500, false), (450, false), (100, false)]).quota(900), Some(400));
         assert_eq!(usage(&[(400, false), (450, false), (100, false)]).quota(900), Some(400));
     }
 
     #[test]
-    fn other_groups_evict_for_one_that_cannot() {
+    fn others_evict_for_exhausted_group() {
         assert_eq!(usage(&[(700, true), (200, false), (200, false)]).quota(900), Some(100));
         assert_eq!(usage(&[(700, true), (201, true), (200, false)]).quota(900), None);
     }
 
     #[test]
-    fn the_total_follows_updates_and_removed_groups() {
+    fn total_tracks_updates_and_removals() {
         let mut usage = usage(&[(500, false), (500, false)]);
         usage.set(GroupUsage { size: 600, ..usage.get(GroupId(1)).unwrap() });
         assert_eq!(usage.excess(500), 600);

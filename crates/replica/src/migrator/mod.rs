@@ -33,9 +33,9 @@ use kontiki_kv::{
 };
 use kontiki_session::types::{Answer, Ask, RETENTION_MILLIS, SessionWrite};
 use kontiki_shard::{
-    Answer as Emitted, Call, GroupOp, ImportStatus, Limits, Move, MoveId, Op, Phase, Query, Side,
-    SlotSet, Source, Stage, Step, Tag, Told, Verdict, source_stage, source_step, target_stage,
-    target_step,
+    Answer as ShardAnswer, Call, GroupOp, ImportStatus, Limits, Move, MoveId, Op, Phase, Query,
+    Side, SlotSet, Source, Stage, Step, Tag, Told, Verdict, source_stage, source_step,
+    target_stage, target_step,
 };
 use kontiki_types::injection::{InjectedBug, injected};
 use kontiki_types::{ClientId, GroupId, Instant, LogTime, Seq, Slot, Term};
@@ -215,7 +215,7 @@ pub struct Look {
 }
 
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "a look travels in a box")]
+#[expect(clippy::large_enum_variant, reason = "an inspection is always boxed")]
 enum LookSide {
     Source {
         target: Option<ImportStatus>,
@@ -247,9 +247,9 @@ impl Look {
 
     /// Sets the timestamp that the group's leader would assign to an entry now. It must be the
     /// group's own estimate, unaffected by other groups' log times.
-    pub fn set_clock(&mut self, stamp: LogTime) {
+    pub fn set_clock(&mut self, timestamp: LogTime) {
         if let LookSide::Source { clock, .. } = &mut self.side {
-            *clock = stamp;
+            *clock = timestamp;
         }
     }
 
@@ -260,16 +260,16 @@ impl Look {
     /// # Errors
     /// Fails if the rows cannot be read.
     pub fn take<S: Store>(&self, machine: &mut Machine<S>) -> Result<Option<Found>, MachineError> {
-        let Some(steward) = machine.steward() else { return Ok(None) };
+        let Some(ownership) = machine.steward() else { return Ok(None) };
         if machine.applied().term != self.term {
             return Ok(None);
         }
-        let owned_slots = owned_slots_of(steward)?;
-        let found = &self.found;
+        let owned_slots = owned_slots_of(ownership)?;
+        let migration = &self.found;
         match &self.side {
             LookSide::Target => {
-                let stage = target_stage(&owned_slots, found);
-                let steps = vec![target_step(&owned_slots, found)];
+                let stage = target_stage(&owned_slots, migration);
+                let steps = vec![target_step(&owned_slots, migration)];
                 Ok(Some(Found { steps, stage, weighing: None }))
             }
             LookSide::Source {
@@ -277,14 +277,14 @@ impl Look {
                 clock,
                 is_late,
                 limits,
-                weighing,
+                weighing: estimator,
                 part_bytes,
-                chunks_at_a_look,
+                chunks_at_a_look: chunks_max,
             } => {
                 // Checksum the slots while they are copied, so that little is left to do during
                 // cutover.
-                let is_counted = match owned_slots.export(found.tag.id) {
-                    Some(export) if found.phase == Phase::Planned => {
+                let is_checksummed = match owned_slots.export(migration.tag.id) {
+                    Some(export) if migration.phase == Phase::Planned => {
                         let slots: Vec<Slot> = export.slots.iter().collect();
                         machine.tally(&slots, CHECKSUMMED_PER_CHUNK * limits.chunk_bytes)?
                     }
@@ -295,7 +295,7 @@ impl Look {
                     data: &SourceRows(machine),
                     term: self.term,
                     clock: *clock,
-                    found,
+                    found: migration,
                     target: target.as_ref(),
                     is_late: *is_late,
                     limits: *limits,
@@ -305,49 +305,50 @@ impl Look {
                     &step,
                     Step::Propose(command) if command.op == GroupOp::Freeze
                 );
-                if freezes && !is_counted {
+                if freezes && !is_checksummed {
                     return Ok(None);
                 }
                 let mut steps = vec![step];
                 if stage == Some(Stage::Frozen) {
-                    follow_up(&source, *chunks_at_a_look, &mut steps)?;
+                    follow_up(&source, *chunks_max, &mut steps)?;
                 }
-                let mut looked = Found { steps, stage, weighing: weighing.clone() };
+                let mut inspection = Found { steps, stage, weighing: estimator.clone() };
                 // Measure the slots before opening the export, and split the migration if they are
                 // too large.
                 let opens = matches!(
-                    &looked.steps[..],
+                    &inspection.steps[..],
                     [Step::Propose(command)] if matches!(command.op, GroupOp::ExportOpen { .. })
                 );
-                if let (true, Some(weighing)) = (opens, &mut looked.weighing) {
-                    let slots: Vec<Slot> = found.slots.iter().collect();
-                    match machine.weigh(&slots, weighing, *part_bytes, MEASURED_PER_LOOK)? {
-                        SizeEstimate::GoesOn => looked.steps.clear(),
-                        SizeEstimate::Light => looked.weighing = None,
+                if let (true, Some(estimator)) = (opens, &mut inspection.weighing) {
+                    let slots: Vec<Slot> = migration.slots.iter().collect();
+                    match machine.weigh(&slots, estimator, *part_bytes, MEASURED_PER_LOOK)? {
+                        SizeEstimate::GoesOn => inspection.steps.clear(),
+                        SizeEstimate::Light => inspection.weighing = None,
                         SizeEstimate::Heavy { first } => {
                             let keep: SlotSet = slots.into_iter().take(first).collect();
-                            looked.steps = vec![Step::Tell(Op::Split { tag: found.tag, keep })];
-                            looked.weighing = None;
+                            inspection.steps =
+                                vec![Step::Tell(Op::Split { tag: migration.tag, keep })];
+                            inspection.weighing = None;
                         }
                     }
                 }
-                Ok(Some(looked))
+                Ok(Some(inspection))
             }
         }
     }
 }
 
-/// Appends up to `most` steps in total during cutover, each assuming that the earlier chunks have
-/// arrived. Clients are waiting, so a small remainder is sent after a single inspection.
+/// Appends up to `steps_max` steps in total during cutover, each assuming that the earlier chunks
+/// have arrived. Clients are waiting, so a small remainder is sent after a single inspection.
 fn follow_up<S: Store>(
     source: &Source<'_, SourceRows<'_, S>>,
-    most: usize,
+    steps_max: usize,
     steps: &mut Vec<Step>,
 ) -> Result<(), MachineError> {
     let Some(mut target) = source.target.cloned() else { return Ok(()) };
     while let Some(Step::Send(sent)) = steps.last()
         && target.expect(sent)
-        && steps.len() < most
+        && steps.len() < steps_max
     {
         steps.push(source_step(&Source { target: Some(&target), ..*source })?);
     }
@@ -434,11 +435,11 @@ impl Migrator {
 
     /// Reports that this node leads `group` in the given term, or no longer leads it.
     pub fn role(&mut self, group: GroupId, leads: Option<Term>) {
-        let before = match leads {
+        let previous = match leads {
             Some(term) => self.led.insert(group, term),
             None => self.led.remove(&group),
         };
-        if before == leads || group == CONTROLLER {
+        if previous == leads || group == CONTROLLER {
             return;
         }
         self.leave(|id| id.group == group);
@@ -452,8 +453,8 @@ impl Migrator {
 
     /// Sets whether this node has a controller replica, and so is notified of the controller's
     /// changes.
-    pub fn set_hears_controller(&mut self, hears: bool) {
-        self.duties.hears_controller = hears;
+    pub fn set_hears_controller(&mut self, has_controller: bool) {
+        self.duties.hears_controller = has_controller;
     }
 
     /// Returns the actions that are due.
@@ -481,18 +482,18 @@ impl Migrator {
             Answer::Failed(_) => None,
         };
         let reply = reply.as_ref();
-        let carried = || match told(reply?).ok()? {
+        let step_result = || match told(reply?).ok()? {
             Told::Carried { verdict, status } => Some((verdict, status)),
             _ => None,
         };
         match purpose {
             Purpose::Look(_) => {}
             Purpose::Duties => self.on_duties(reply.and_then(|reply| answered(reply).ok())),
-            Purpose::Chunk(id) => self.chunk_answered(id, carried()),
-            Purpose::Activate(id) => self.activation_answered(id, carried()),
+            Purpose::Chunk(id) => self.chunk_answered(id, step_result()),
+            Purpose::Activate(id) => self.activation_answered(id, step_result()),
             Purpose::Tell(id) => match reply.map(told) {
-                Some(Ok(Told::Decided { found: Some(found), .. })) => {
-                    self.on_move_answer(id, Some(found));
+                Some(Ok(Told::Decided { found: Some(migration), .. })) => {
+                    self.on_move_answer(id, Some(migration));
                 }
                 _ if injected(InjectedBug::DeposedControllerBelieved)
                     && self.is_taken_for_done(id) => {}
@@ -500,27 +501,27 @@ impl Migrator {
                 _ => self.ask_for_move(id),
             },
             Purpose::Move(id) => {
-                let found = reply.and_then(|reply| match answered(reply).ok()? {
-                    Emitted::Move { found } => Some(found),
+                let migration = reply.and_then(|reply| match answered(reply).ok()? {
+                    ShardAnswer::Move { found: migration } => Some(migration),
                     _ => None,
                 });
-                self.on_move_answer(id, found);
+                self.on_move_answer(id, migration);
             }
-            Purpose::Own(id) => self.own_answered(id, carried().map(|(verdict, _)| verdict)),
+            Purpose::Own(id) => self.own_answered(id, step_result().map(|(verdict, _)| verdict)),
             Purpose::Target(id) => {
-                let came = reply.and_then(|reply| match answered(reply) {
-                    Ok(Emitted::Import { status }) => Some((Verdict::Done, status)),
-                    _ => carried(),
+                let result = reply.and_then(|reply| match answered(reply) {
+                    Ok(ShardAnswer::Import { status }) => Some((Verdict::Done, status)),
+                    _ => step_result(),
                 });
-                self.target_answered(id, came);
+                self.target_answered(id, result);
             }
         }
     }
 
     /// Handles the result of an inspection. `None` means that the group was not ready.
-    pub fn looked(&mut self, ticket: u64, found: Option<Found>) {
+    pub fn looked(&mut self, ticket: u64, result: Option<Found>) {
         if let Some((Purpose::Look(id), _)) = self.open.remove(&ticket) {
-            self.take_found(id, found);
+            self.take_found(id, result);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use core::time::Duration;
 
-use kontiki_shard::{Answer as Emitted, Move, Query};
+use kontiki_shard::{Answer as ShardAnswer, Move, Query};
 use kontiki_types::{GroupId, Instant};
 
 use super::task::{Task, TaskId};
@@ -35,17 +35,17 @@ impl Migrator {
 
     /// Returns the time of the next poll.
     pub(super) fn duties_at(&self) -> Instant {
-        let duties = &self.duties;
-        if duties.is_asked || self.led_groups().next().is_none() {
+        let polling = &self.duties;
+        if polling.is_asked || self.led_groups().next().is_none() {
             return Instant::MAX;
         }
-        if duties.wanted {
-            return duties.after;
+        if polling.wanted {
+            return polling.after;
         }
-        if duties.hears_controller && self.tasks.is_empty() {
+        if polling.hears_controller && self.tasks.is_empty() {
             return Instant::MAX;
         }
-        duties.asked_at + ASK_EVERY
+        polling.asked_at + ASK_EVERY
     }
 
     pub(super) fn ask_for_duties(&mut self) {
@@ -59,31 +59,31 @@ impl Migrator {
         self.ask(CONTROLLER, &Query::Duties { groups }, Purpose::Duties);
     }
 
-    pub(super) fn on_duties(&mut self, said: Option<Emitted>) {
+    pub(super) fn on_duties(&mut self, answer: Option<ShardAnswer>) {
         self.duties.is_asked = false;
-        let Some(Emitted::Duties { moves, .. }) = said else {
+        let Some(ShardAnswer::Duties { moves, .. }) = answer else {
             self.duties.wanted = true;
             self.duties.after = self.now + ASK_AGAIN;
             return;
         };
-        self.leave(|id| !moves.iter().any(|found| found.tag.id == id.id));
-        for found in moves {
-            let from = found.from.map(|from| from.id);
-            for (group, is_source) in [(from, true), (Some(found.to.id), false)] {
+        self.leave(|id| !moves.iter().any(|migration| migration.tag.id == id.id));
+        for migration in moves {
+            let from = migration.from.map(|from| from.id);
+            for (group, is_source) in [(from, true), (Some(migration.to.id), false)] {
                 let Some(group) = group.filter(|group| self.led.contains_key(group)) else {
                     continue;
                 };
-                self.take_up(TaskId { id: found.tag.id, group, is_source }, &found);
+                self.take_up(TaskId { id: migration.tag.id, group, is_source }, &migration);
             }
         }
     }
 
     /// Starts or updates the task for one side of a migration.
-    fn take_up(&mut self, id: TaskId, found: &Move) {
+    fn take_up(&mut self, id: TaskId, migration: &Move) {
         if self.tasks.contains_key(&id) {
-            self.update_move(id, found.clone());
+            self.update_move(id, migration.clone());
         } else {
-            self.tasks.insert(id, Task::new(found.clone(), self.now));
+            self.tasks.insert(id, Task::new(migration.clone(), self.now));
         }
     }
 }

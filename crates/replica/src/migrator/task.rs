@@ -85,7 +85,7 @@ pub(super) struct Task {
 }
 
 impl Task {
-    pub(super) fn new(found: Move, now: Instant) -> Self {
+    pub(super) fn new(migration: Move, now: Instant) -> Self {
         let mut task = Self {
             since: now,
             frozen: None,
@@ -105,7 +105,7 @@ impl Task {
             is_over: false,
             bytes: 0,
             weighing: Some(SizeEstimator::default()),
-            found,
+            found: migration,
         };
         task.back_off(now);
         task
@@ -123,15 +123,15 @@ impl Task {
     }
 
     /// Updates the task with the controller's record of the migration, unless that is stale.
-    pub(super) fn hear(&mut self, found: Move, now: Instant) {
+    pub(super) fn hear(&mut self, migration: Move, now: Instant) {
         let is_decided = self.found.phase != Phase::Planned;
-        let is_older = found.tag < self.found.tag
-            || found.tag == self.found.tag && is_decided && found.phase == Phase::Planned;
-        if found == self.found || is_older {
+        let is_older = migration.tag < self.found.tag
+            || migration.tag == self.found.tag && is_decided && migration.phase == Phase::Planned;
+        if migration == self.found || is_older {
             return;
         }
         self.is_over = false;
-        if found.tag != self.found.tag {
+        if migration.tag != self.found.tag {
             self.since = now;
             self.frozen = None;
             self.is_freezer = false;
@@ -141,24 +141,24 @@ impl Task {
             self.copies = false;
         }
         self.not_before = Instant(0);
-        self.found = found;
+        self.found = migration;
         self.back_off(now);
     }
 
     /// Returns the dirty bytes currently allowed at the freeze.
     fn freeze_bytes(&self, limits: &MigratorLimits, now: Instant) -> u64 {
-        let tried = self.following.map_or(Duration::ZERO, |since| now.since(since));
-        let patience = limits.patience.as_micros().max(1);
-        let doublings = u32::try_from(tried.as_micros() / patience).unwrap_or(u32::MAX);
+        let elapsed = self.following.map_or(Duration::ZERO, |since| now.since(since));
+        let interval = limits.patience.as_micros().max(1);
+        let doublings = u32::try_from(elapsed.as_micros() / interval).unwrap_or(u32::MAX);
         let factor = 1u64.checked_shl(doublings).unwrap_or(u64::MAX);
-        let most = limits.freeze_bytes_most.max(limits.step.freeze_bytes);
-        limits.step.freeze_bytes.saturating_mul(factor).min(most)
+        let max = limits.freeze_bytes_most.max(limits.step.freeze_bytes);
+        limits.step.freeze_bytes.saturating_mul(factor).min(max)
     }
 
     /// Returns whether the task can be inspected once its time has come.
     pub(super) fn is_free(&self, limits: &MigratorLimits) -> bool {
-        let most = if self.drains || self.is_broken { 1 } else { limits.chunks_in_flight };
-        !self.is_over && !self.is_looked_at && !self.waits && self.in_flight < most.max(1)
+        let max = if self.drains || self.is_broken { 1 } else { limits.chunks_in_flight };
+        !self.is_over && !self.is_looked_at && !self.waits && self.in_flight < max.max(1)
     }
 }
 
@@ -169,21 +169,22 @@ impl Migrator {
     /// would queue behind their chunks. For the same reason, a freeze waits until their chunks have
     /// arrived.
     pub(super) fn look_at(&self, id: TaskId, task: &Task) -> Instant {
-        let copied = if task.copies && task.frozen.is_none() { self.copy_at } else { Instant(0) };
+        let rate_limit_at =
+            if task.copies && task.frozen.is_none() { self.copy_at } else { Instant(0) };
         let copies = id.is_source && task.found.phase == Phase::Planned && task.frozen.is_none();
-        let held = match self.cutover_task() {
-            Some((still, until)) if copies && (still != id || self.others_copy(id)) => until,
+        let cutover_until = match self.cutover_task() {
+            Some((cutover, until)) if copies && (cutover != id || self.others_copy(id)) => until,
             _ => Instant(0),
         };
-        task.not_before.max(copied).max(held)
+        task.not_before.max(rate_limit_at).max(cutover_until)
     }
 
     /// Returns the task that is in or about to enter cutover, and when that claim expires.
     fn cutover_task(&self) -> Option<(TaskId, Instant)> {
         let (id, tag, until) = self.still?;
         let task = self.tasks.get(&id).filter(|task| task.found.tag == tag && !task.is_over)?;
-        let is_still = task.found.phase == Phase::Planned || task.frozen.is_some();
-        (is_still && until > self.now).then_some((id, until))
+        let is_in_cutover = task.found.phase == Phase::Planned || task.frozen.is_some();
+        (is_in_cutover && until > self.now).then_some((id, until))
     }
 
     fn others_copy(&self, id: TaskId) -> bool {
@@ -217,36 +218,36 @@ impl Migrator {
             let target = task.target.clone();
             // Filled in by the caller, which knows the leader's timestamp.
             let clock = LogTime(0);
-            let (part_bytes, weighing) = (limits.part_bytes, task.weighing.clone());
+            let (part_bytes, estimator) = (limits.part_bytes, task.weighing.clone());
             let step = Limits { freeze_bytes: task.freeze_bytes(&limits, now), ..limits.step };
             LookSide::Source {
                 target,
                 clock,
                 is_late,
                 limits: step,
-                weighing,
+                weighing: estimator,
                 part_bytes,
                 chunks_at_a_look: limits.chunks_at_a_look,
             }
         } else {
             LookSide::Target
         };
-        let (found, is_urgent) = (task.found.clone(), task.frozen.is_some());
-        let look = Box::new(Look { found, term, side, is_urgent });
+        let (migration, is_urgent) = (task.found.clone(), task.frozen.is_some());
+        let inspection = Box::new(Look { found: migration, term, side, is_urgent });
         let ticket = self.ticket(Purpose::Look(id), None);
-        self.outputs.push(MigratorOutput::Look { ticket, group: id.group, look });
+        self.outputs.push(MigratorOutput::Look { ticket, group: id.group, look: inspection });
     }
 
     /// Executes the steps that an inspection has produced.
-    pub(super) fn take_found(&mut self, id: TaskId, found: Option<Found>) {
+    pub(super) fn take_found(&mut self, id: TaskId, result: Option<Found>) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.is_looked_at = false;
-        let Some(Found { steps, stage, weighing }) = found else {
+        let Some(Found { steps, stage, weighing: estimator }) = result else {
             task.not_before = now + RETRY_DELAY;
             return;
         };
-        task.weighing = weighing;
+        task.weighing = estimator;
         if let Some(Stage::Frozen | Stage::Complete) = stage {
             // An earlier leader may have requested the freeze.
             task.frozen.get_or_insert(now);
@@ -280,10 +281,10 @@ impl Migrator {
 
     /// Tracks the catch-up phase, and throttles writers that keep it from converging.
     fn follow(&mut self, id: TaskId) {
-        let (now, patience) = (self.now, self.limits.patience);
+        let (now, interval) = (self.now, self.limits.patience);
         let Some(task) = self.tasks.get_mut(&id) else { return };
         let since = *task.following.get_or_insert(now);
-        if since + THROTTLE_AFTER_INTERVALS * patience <= now && task.slow_at <= now {
+        if since + THROTTLE_AFTER_INTERVALS * interval <= now && task.slow_at <= now {
             task.slow_at = now + THROTTLE_INTERVAL;
             let slots = task.found.slots.clone();
             self.outputs.push(MigratorOutput::Slow { group: id.group, slots });
@@ -300,9 +301,9 @@ impl Migrator {
     }
 
     /// Drops the tasks that this node no longer drives.
-    pub(super) fn leave(&mut self, is_left: impl Fn(&TaskId) -> bool) {
-        let left: Vec<TaskId> = self.tasks.keys().copied().filter(|id| is_left(id)).collect();
-        for id in left {
+    pub(super) fn leave(&mut self, predicate: impl Fn(&TaskId) -> bool) {
+        let dropped: Vec<TaskId> = self.tasks.keys().copied().filter(|id| predicate(id)).collect();
+        for id in dropped {
             self.tasks.remove(&id);
             let report = Report::Left { id: id.id, side: id.side() };
             self.outputs.push(MigratorOutput::Report(report));
@@ -320,9 +321,9 @@ impl Migrator {
     }
 
     fn propose(&mut self, id: TaskId, command: GroupCommand) {
-        let (now, others_copy) = (self.now, self.others_copy(id));
+        let (now, others_are_copying) = (self.now, self.others_copy(id));
         if command.op == GroupOp::Freeze {
-            if self.cutover_task().is_some_and(|(still, _)| still != id) {
+            if self.cutover_task().is_some_and(|(cutover, _)| cutover != id) {
                 // Another migration is in cutover. This task is inspected again when that ends.
                 return;
             }
@@ -331,7 +332,7 @@ impl Migrator {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         match command.op {
             // Drain first: a chunk in flight may fail, and would have to be resent during cutover.
-            GroupOp::Freeze if task.in_flight > 0 || others_copy => {
+            GroupOp::Freeze if task.in_flight > 0 || others_are_copying => {
                 task.drains = true;
                 return;
             }
@@ -388,33 +389,33 @@ impl Migrator {
         self.tell(to, &Call::Carry { command }, Purpose::Chunk(id));
     }
 
-    pub(super) fn chunk_answered(&mut self, id: TaskId, came: Option<(Verdict, ImportStatus)>) {
+    pub(super) fn chunk_answered(&mut self, id: TaskId, result: Option<(Verdict, ImportStatus)>) {
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.in_flight = task.in_flight.saturating_sub(1);
-        if !matches!(came, Some((Verdict::Done, _))) {
+        if !matches!(result, Some((Verdict::Done, _))) {
             task.is_broken = true;
         }
-        if let Some((_, status)) = came {
+        if let Some((_, status)) = result {
             self.log_time = self.log_time.max(status.log_time);
         }
     }
 
     /// Handles the answer to a command sent to the task's own group.
-    pub(super) fn own_answered(&mut self, id: TaskId, came: Option<Verdict>) {
+    pub(super) fn own_answered(&mut self, id: TaskId, result: Option<Verdict>) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.waits = false;
-        if came != Some(Verdict::Done) {
+        if result != Some(Verdict::Done) {
             task.not_before = now + RETRY_DELAY;
         }
     }
 
     /// Handles the target's progress report.
-    pub(super) fn target_answered(&mut self, id: TaskId, came: Option<(Verdict, ImportStatus)>) {
+    pub(super) fn target_answered(&mut self, id: TaskId, result: Option<(Verdict, ImportStatus)>) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.waits = false;
-        match came {
+        match result {
             Some((Verdict::Done, mut status)) => {
                 self.log_time = self.log_time.max(status.log_time);
                 self.sequences += 1;
@@ -441,30 +442,30 @@ impl Migrator {
         }
     }
 
-    pub(super) fn on_move_answer(&mut self, id: TaskId, found: Option<MoveAnswer>) {
+    pub(super) fn on_move_answer(&mut self, id: TaskId, migration: Option<MoveAnswer>) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         task.waits = false;
-        match found {
+        match migration {
             None => task.not_before = now + RETRY_DELAY,
             Some(MoveAnswer::Unknown | MoveAnswer::Finished(_)) => task.is_over = true,
-            Some(MoveAnswer::UnderWay(found)) => {
-                if found == task.found {
+            Some(MoveAnswer::UnderWay(migration)) => {
+                if migration == task.found {
                     task.not_before = now + RETRY_DELAY;
                 }
-                self.update_move(id, found);
+                self.update_move(id, migration);
             }
         }
     }
 
     /// Handles the controller's record of a migration, from a direct query or a poll.
-    pub(super) fn update_move(&mut self, id: TaskId, found: Move) {
+    pub(super) fn update_move(&mut self, id: TaskId, migration: Move) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
-        let before = task.found.phase;
-        task.hear(found, now);
-        let after = task.found.phase;
-        if id.is_source && before == Phase::Planned && after == Phase::Committed {
+        let old_phase = task.found.phase;
+        task.hear(migration, now);
+        let new_phase = task.found.phase;
+        if id.is_source && old_phase == Phase::Planned && new_phase == Phase::Committed {
             self.activate(id);
         }
     }
@@ -477,8 +478,8 @@ impl Migrator {
         let is_commit = is_complete && task.found.phase == Phase::Planned;
         if is_commit {
             task.waits = false;
-            let found = Move { phase: Phase::Committed, ..task.found.clone() };
-            self.update_move(id, found);
+            let migration = Move { phase: Phase::Committed, ..task.found.clone() };
+            self.update_move(id, migration);
         }
         is_commit
     }
@@ -501,13 +502,14 @@ impl Migrator {
     pub(super) fn activation_answered(
         &mut self,
         id: TaskId,
-        came: Option<(Verdict, ImportStatus)>,
+        result: Option<(Verdict, ImportStatus)>,
     ) {
         let now = self.now;
         let Some(task) = self.tasks.get_mut(&id) else { return };
         // Without an answer, the target's leader activates the slots on its own. It may also have
         // done so already.
-        let serves = came.is_some_and(|(done, status)| done == Verdict::Done || status.is_closed);
+        let serves =
+            result.is_some_and(|(verdict, status)| verdict == Verdict::Done || status.is_closed);
         task.not_before = Instant(0);
         if let Some(frozen) = task.frozen.take().filter(|_| serves) {
             let (bytes, freeze) = (task.bytes, task.is_freezer.then(|| now.since(frozen)));

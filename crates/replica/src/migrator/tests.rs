@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_kv::command::strings::{Append, Get};
-use kontiki_kv::{Body, MemStore, Outcome, QueryAnswer, Reply, Verdict as Came};
+use kontiki_kv::{Body, MemStore, Outcome, QueryAnswer, Reply, Verdict as WriteVerdict};
 use kontiki_session::types::Failure;
 use kontiki_shard::{GroupOp, Op, Phase, Place, Reply as Decision, SlotSet, Tag, Why};
 use kontiki_types::{Incarnation, Index, LogId, NodeId};
@@ -48,18 +48,18 @@ fn mover_of_parts(number: u64, part_bytes: u64) -> Migrator {
 }
 
 impl World {
-    fn new(seed: u64, loses: u64) -> Self {
-        let founders: Vec<_> = [SOURCE, TARGET].map(|id| (id, vec![NodeId(1)])).into();
-        let beginnings = [
-            (CONTROLLER, Beginning::FoundingController(founders)),
+    fn new(seed: u64, loss_interval: u64) -> Self {
+        let initial_groups: Vec<_> = [SOURCE, TARGET].map(|id| (id, vec![NodeId(1)])).into();
+        let initial_states = [
+            (CONTROLLER, Beginning::FoundingController(initial_groups)),
             (SOURCE, Beginning::FoundingGroup { group: SOURCE, at: 0, of: 2 }),
             (TARGET, Beginning::FoundingGroup { group: TARGET, at: 1, of: 2 }),
         ];
-        let machines = beginnings.map(|(group, beginning)| {
-            let steward = beginning.steward();
-            let store = Machine::found(MemStore::new(), BEGINS_AFTER, &*steward).expect("empty");
-            let machine = Machine::open(store).expect("sound");
-            (group, machine.with_stewards(Box::new(OwnershipBuilder)).expect("sound"))
+        let machines = initial_states.map(|(group, initial)| {
+            let ownership = initial.steward();
+            let store = Machine::found(MemStore::new(), BEGINS_AFTER, &*ownership).expect("empty");
+            let machine = Machine::open(store).expect("valid state");
+            (group, machine.with_stewards(Box::new(OwnershipBuilder)).expect("valid state"))
         });
         let mut world = Self {
             machines: machines.into(),
@@ -71,7 +71,7 @@ impl World {
             terms: [CONTROLLER, SOURCE, TARGET].map(|group| (group, 0)).into(),
             now: 1_000_000,
             random: seed,
-            loses,
+            loses: loss_interval,
             late: Vec::new(),
             places: BTreeSet::new(),
             seq: 0,
@@ -81,9 +81,9 @@ impl World {
         world
     }
 
-    fn draw(&mut self, below: u64) -> u64 {
+    fn draw(&mut self, bound: u64) -> u64 {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (self.random >> 33) % below
+        (self.random >> 33) % bound
     }
 
     /// Makes `node` the group's leader in a new term.
@@ -92,8 +92,8 @@ impl World {
         *term += 1;
         let term = Term(*term);
         self.append(group, None);
-        for (at, mover) in self.movers.iter_mut().enumerate() {
-            mover.role(group, (at == node).then_some(term));
+        for (index, migrator) in self.movers.iter_mut().enumerate() {
+            migrator.role(group, (index == node).then_some(term));
         }
     }
 
@@ -102,14 +102,14 @@ impl World {
         let machine = self.machines.get_mut(&group).expect("a group");
         let id = LogId::new(term, machine.applied().index.next());
         let mut outcomes = Vec::new();
-        machine.apply(&[(id, payload)], &mut outcomes).expect("it applies");
+        machine.apply(&[(id, payload)], &mut outcomes).expect("apply succeeds");
         outcomes
     }
 
-    fn write(&mut self, group: GroupId, proposal: &bytes::Bytes) -> Came {
-        let mut stamped = proposal.to_vec();
-        Proposal::restamp(&mut stamped, LogTime(self.now)).expect("a proposal");
-        self.append(group, Some(stamped.into())).remove(0).verdict
+    fn write(&mut self, group: GroupId, proposal: &bytes::Bytes) -> WriteVerdict {
+        let mut entry = proposal.to_vec();
+        Proposal::restamp(&mut entry, LogTime(self.now)).expect("a proposal");
+        self.append(group, Some(entry.into())).remove(0).verdict
     }
 
     /// Executes a client write. Returns `None` if the slot is not served.
@@ -127,15 +127,15 @@ impl World {
         let (slot, command) = (write.home_slot(), command.into());
         let request = WriteRequest { client, seq, low, deadline, after: None, slot, command };
         match self.write(group, &Proposal::write(LogTime(0), request).to_bytes()) {
-            Came::Done(reply) => Some(reply),
-            Came::Closed { .. } => None,
+            WriteVerdict::Done(reply) => Some(reply),
+            WriteVerdict::Closed { .. } => None,
             other => panic!("{other:?}"),
         }
     }
 
     fn get(&self, group: GroupId, key: &str) -> Option<Reply> {
         let read = Get { key: bytes::Bytes::copy_from_slice(key.as_bytes()) }.into();
-        match self.machines[&group].query(&read, LogTime(0)).expect("sound") {
+        match self.machines[&group].query(&read, LogTime(0)).expect("valid state") {
             QueryAnswer::Reply(reply) => Some(reply),
             QueryAnswer::Closed { .. } => None,
             QueryAnswer::Due => panic!("nothing expires"),
@@ -148,7 +148,9 @@ impl World {
         let mut operator = mover(7);
         operator.set_time(Instant(0), LogTime(self.now));
         let proposal = operator.proposal(self.seq, self.seq, &tell(&Call::Decide { op }));
-        let Came::Done(reply) = self.write(CONTROLLER, &proposal) else { panic!("refused") };
+        let WriteVerdict::Done(reply) = self.write(CONTROLLER, &proposal) else {
+            panic!("refused")
+        };
         self.movers.iter_mut().for_each(Migrator::controller_changed);
         match told(&reply) {
             Ok(Told::Decided { reply, .. }) => reply,
@@ -163,19 +165,19 @@ impl World {
             panic!("no answer")
         };
         match answered(&reply) {
-            Ok(Emitted::Moves { moves }) => moves.len(),
+            Ok(ShardAnswer::Moves { moves }) => moves.len(),
             other => panic!("{other:?}"),
         }
     }
 
     /// Runs one step: delivers an answer or advances time.
     fn turn(&mut self) {
-        for (at, mover) in self.movers.iter_mut().enumerate() {
-            mover.set_time(Instant(self.now * 1000), LogTime(self.now));
-            for output in mover.poll() {
+        for (index, migrator) in self.movers.iter_mut().enumerate() {
+            migrator.set_time(Instant(self.now * 1000), LogTime(self.now));
+            for output in migrator.poll() {
                 match output {
                     MigratorOutput::Report(report) => self.reports.push(report),
-                    other => self.open.push((at, other)),
+                    other => self.open.push((index, other)),
                 }
             }
         }
@@ -183,27 +185,27 @@ impl World {
             self.now += 10;
             return;
         }
-        let which = if self.in_order { 0 } else { self.draw(self.open.len() as u64) as usize };
-        let (at, output) = self.open.remove(which);
+        let position = if self.in_order { 0 } else { self.draw(self.open.len() as u64) as usize };
+        let (index, output) = self.open.remove(position);
         let is_lost = self.loses > 0 && self.draw(self.loses) == 0;
         match output {
             MigratorOutput::Report(_) | MigratorOutput::Slow { .. } | MigratorOutput::Hush => {}
-            MigratorOutput::Look { ticket, group, mut look } => {
+            MigratorOutput::Look { ticket, group, look: mut inspection } => {
                 let has = |wanted: fn(&Report) -> bool| self.reports.iter().any(wanted);
                 let is_frozen = has(|report| matches!(report, Report::Freezing { .. }))
                     && !has(|report| matches!(report, Report::Committed { .. }));
                 self.looks_frozen += usize::from(group == SOURCE && is_frozen);
-                look.set_clock(LogTime(self.now));
+                inspection.set_clock(LogTime(self.now));
                 let machine = self.machines.get_mut(&group).expect("a group");
-                let step = look.take(machine).expect("sound");
-                self.movers[at].looked(ticket, step);
+                let step = inspection.take(machine).expect("valid state");
+                self.movers[index].looked(ticket, step);
             }
             MigratorOutput::Ask { ticket, to, ask } => {
                 if let Ask::Write(write) = &ask
-                    && let Some(place) = place_of_chunk(&write.proposal)
+                    && let Some(position) = place_of_chunk(&write.proposal)
                 {
                     // Positions must be unique, since an earlier chunk may still arrive.
-                    assert!(self.places.insert(place), "{place:?} is used again");
+                    assert!(self.places.insert(position), "{position:?} is reused");
                 }
                 // Some lost messages have already taken effect, and some will later.
                 let fate = if is_lost { self.draw(3) } else { 0 };
@@ -214,11 +216,11 @@ impl World {
                 }
                 let answer = match ask {
                     Ask::Write(write) if has_effect => match self.write(to, &write.proposal) {
-                        Came::Done(reply) => Answer::Reply(reply),
+                        WriteVerdict::Done(reply) => Answer::Reply(reply),
                         _ => Answer::Failed(Failure::Unknown),
                     },
                     Ask::Read(read) => {
-                        match self.machines[&to].query(&read, LogTime(0)).expect("sound") {
+                        match self.machines[&to].query(&read, LogTime(0)).expect("valid state") {
                             QueryAnswer::Reply(reply) => Answer::Reply(reply),
                             other => panic!("{other:?}"),
                         }
@@ -231,7 +233,7 @@ impl World {
                     }
                 };
                 let lost = Answer::Failed(Failure::Unknown);
-                self.movers[at].answer(ticket, if is_lost { lost } else { answer });
+                self.movers[index].answer(ticket, if is_lost { lost } else { answer });
             }
         }
     }
@@ -257,8 +259,8 @@ fn key(number: usize) -> String {
 
 /// Migrates the source's slots to the target under constant writes, optionally with message loss
 /// and leader changes.
-fn run(seed: u64, loses: u64, leaders_change: bool) -> World {
-    run_in(World::new(seed, loses), leaders_change)
+fn run(seed: u64, loss_interval: u64, leaders_change: bool) -> World {
+    run_in(World::new(seed, loss_interval), leaders_change)
 }
 
 fn run_in(mut world: World, leaders_change: bool) -> World {
@@ -278,7 +280,7 @@ fn run_in(mut world: World, leaders_change: bool) -> World {
     let mut turns = 0;
     while world.moves() > 0 {
         turns += 1;
-        assert!(turns < 100_000, "the move comes to no end: {:?}", world.movers);
+        assert!(turns < 100_000, "the migration does not finish: {:?}", world.movers);
         world.turn();
         if leaders_change && world.draw(60) == 0 {
             let (group, node) = ([SOURCE, TARGET][world.draw(2) as usize], world.draw(2) as usize);
@@ -293,40 +295,40 @@ fn run_in(mut world: World, leaders_change: bool) -> World {
         assert!(served.len() <= 1, "two owners");
         if let Some(&group) = served.first() {
             let before = owners.insert(number, group);
-            assert!(before != Some(TARGET) || group == TARGET, "the source serves again");
+            assert!(before != Some(TARGET) || group == TARGET, "the source serves the slot again");
             if world.set(group, &key(number), &value).is_some() {
                 expected.entry(number).or_default().push_str(&value);
             }
         }
     }
     for (number, value) in expected {
-        let found = world.get(TARGET, &key(number));
-        assert_eq!(found, Some(Reply::Bulk(value.into())), "{}", key(number));
+        let value_read = world.get(TARGET, &key(number));
+        assert_eq!(value_read, Some(Reply::Bulk(value.into())), "{}", key(number));
         assert_eq!(world.get(SOURCE, &key(number)), None);
     }
     let why = |report: &Report| match report {
         Report::GivenUp { why, .. } => Some(*why),
         _ => None,
     };
-    let adds_up = |why| !matches!(why, Why::SumsDiffer | Why::Unreadable);
-    assert!(world.reports.iter().filter_map(why).all(adds_up), "{:?}", world.reports);
+    let is_benign = |why| !matches!(why, Why::SumsDiffer | Why::Unreadable);
+    assert!(world.reports.iter().filter_map(why).all(is_benign), "{:?}", world.reports);
     world
 }
 
 #[test]
-fn a_move_is_carried_out_while_clients_write() {
+fn migrates_under_concurrent_writes() {
     for seed in 0..4 {
         let world = run(seed, 0, false);
         let done = world.reports.iter().filter(|report| matches!(report, Report::Done { .. }));
         assert_eq!(done.count(), 1, "{:?}", world.reports);
-        let given_up = |report: &Report| matches!(report, Report::GivenUp { .. });
-        assert!(!world.reports.iter().any(given_up), "{:?}", world.reports);
+        let is_abort = |report: &Report| matches!(report, Report::GivenUp { .. });
+        assert!(!world.reports.iter().any(is_abort), "{:?}", world.reports);
     }
 }
 
 /// Clients wait during cutover, and each inspection is a round trip through the apply stage.
 #[test]
-fn slots_that_stand_still_are_looked_at_once() {
+fn cutover_needs_one_inspection() {
     for seed in 0..8 {
         let world = run_in(World { in_order: true, ..World::new(seed, 0) }, false);
         assert_eq!(world.looks_frozen, 1, "seed {seed}");
@@ -335,23 +337,23 @@ fn slots_that_stand_still_are_looked_at_once() {
 
 /// Chunks of other migrations would queue ahead of the entries that clients wait for.
 #[test]
-fn while_slots_stand_still_nothing_is_copied_for_others() {
+fn cutover_pauses_other_copies() {
     for seed in 0..4 {
         let mut world = World::new(seed, 0);
         world.movers = (0..2).map(|number| mover_of_parts(number, 1500)).collect();
         world.lead(SOURCE, 0);
         world.lead(TARGET, 1);
         let world = run_in(world, false);
-        let (mut still, mut freezes) = (None, 0);
+        let (mut cutover, mut freezes) = (None, 0);
         for report in &world.reports {
             match report {
                 Report::Freezing { id } => {
-                    assert_eq!(still.replace(*id), None, "seed {seed}: two stand still");
+                    assert_eq!(cutover.replace(*id), None, "seed {seed}: two concurrent cutovers");
                     freezes += 1;
                 }
-                Report::Sent { id, .. } => assert!(still.is_none_or(|still| still == *id)),
-                Report::Done { id, .. } | Report::GivenUp { id, .. } if still == Some(*id) => {
-                    still = None;
+                Report::Sent { id, .. } => assert!(cutover.is_none_or(|cutover| cutover == *id)),
+                Report::Done { id, .. } | Report::GivenUp { id, .. } if cutover == Some(*id) => {
+                    cutover = None;
                 }
                 _ => {}
             }
@@ -361,21 +363,21 @@ fn while_slots_stand_still_nothing_is_copied_for_others() {
 }
 
 #[test]
-fn lost_answers_cost_time_and_nothing_else() {
+fn survives_lost_answers() {
     for seed in 0..4 {
         run(seed, 5, false);
     }
 }
 
 #[test]
-fn any_leader_goes_on_where_the_one_before_stopped() {
+fn new_leader_resumes_migration() {
     for seed in 0..4 {
         run(seed, 10, true);
     }
 }
 
 #[test]
-fn much_is_moved_in_parts() {
+fn large_migration_is_split() {
     for seed in 0..4 {
         let mut world = World::new(seed, 10);
         world.movers = (0..2).map(|number| mover_of_parts(number, 1500)).collect();
@@ -396,7 +398,7 @@ fn much_is_moved_in_parts() {
 }
 
 #[test]
-fn a_cancelled_move_leaves_everything_where_it_was() {
+fn cancelled_migration_rolls_back() {
     let mut world = World::new(3, 0);
     let low = "bar";
     let slot = Slot::of(low.as_bytes());
@@ -413,17 +415,18 @@ fn a_cancelled_move_leaves_everything_where_it_was() {
     let Ok(QueryAnswer::Reply(reply)) = world.machines[&CONTROLLER].query(&read, LogTime(0)) else {
         panic!("no answer")
     };
-    let Ok(Emitted::Move { found: kontiki_shard::MoveAnswer::UnderWay(found) }) = answered(&reply)
+    let Ok(ShardAnswer::Move { found: kontiki_shard::MoveAnswer::UnderWay(migration) }) =
+        answered(&reply)
     else {
-        panic!("not under way")
+        panic!("the migration is not active")
     };
-    assert_eq!(found.phase, Phase::Planned);
+    assert_eq!(migration.phase, Phase::Planned);
     let (then, why) = (kontiki_shard::Then::Cancel, kontiki_shard::Why::Asked);
-    world.decide(Op::Abort { tag: found.tag, then, why });
+    world.decide(Op::Abort { tag: migration.tag, then, why });
     let mut turns = 0;
     while world.moves() > 0 {
         turns += 1;
-        assert!(turns < 1000, "it is not forgotten");
+        assert!(turns < 1000, "the migration is not removed");
         world.turn();
     }
     assert_eq!(world.get(SOURCE, low), Some(Reply::Bulk(bytes::Bytes::from_static(b"1"))));
@@ -431,7 +434,7 @@ fn a_cancelled_move_leaves_everything_where_it_was() {
 }
 
 #[test]
-fn a_node_that_leads_nothing_asks_nothing() {
+fn idle_node_does_not_poll() {
     let mut idle = mover(1);
     idle.set_time(Instant(1), LogTime(1));
     idle.controller_changed();
@@ -442,7 +445,7 @@ fn a_node_that_leads_nothing_asks_nothing() {
     idle.role(SOURCE, Some(Term(1)));
     assert_eq!(idle.poll().len(), 1);
     assert_eq!(idle.next_deadline(), Instant::MAX);
-    let duties = Emitted::Duties { epoch: kontiki_types::Epoch(1), moves: Vec::new() };
+    let duties = ShardAnswer::Duties { epoch: kontiki_types::Epoch(1), moves: Vec::new() };
     idle.answer(1, Answer::Reply(Reply::Bulk(duties.to_bytes().into())));
     assert_eq!(idle.next_deadline(), Instant::MAX);
     assert_eq!(BEGINS_AFTER.index, Index(1));

@@ -56,8 +56,8 @@ impl SlotData for Rows<'_> {
     }
 
     fn sums(&self, slots: &SlotSet, incarnation: SlotIncarnation) -> Sums {
-        let sums = self.0.staged_sums(&list(slots), life(incarnation));
-        Sums { keys: sums.keys, rows: sums.rows, records: sums.records }
+        let checksums = self.0.staged_sums(&list(slots), life(incarnation));
+        Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records }
     }
 
     fn activate(&mut self, slots: &SlotSet, incarnation: SlotIncarnation, time: LogTime) {
@@ -89,24 +89,34 @@ impl<S: Store> SourceData for SourceRows<'_, S> {
         self.0.log_time()
     }
 
-    fn rows(&self, slots: &SlotSet, from: &Bytes, most: usize) -> Result<Piece, MachineError> {
-        self.0.export_rows(&list(slots), from, most).map(piece)
+    fn rows(&self, slots: &SlotSet, from: &Bytes, bytes_max: usize) -> Result<Piece, MachineError> {
+        self.0.export_rows(&list(slots), from, bytes_max).map(piece)
     }
 
-    fn changes(&self, slots: &SlotSet, after: Index, most: usize) -> Result<Changes, MachineError> {
-        let found = self.0.export_changes(&list(slots), after, most)?;
-        let left_bytes = found.left_keys.saturating_mul(found.bytes_per_key);
-        let has_overflown = found.left_keys > CHANGES_LEFT_MAX;
-        let (payload, upto) = (found.payload, found.upto);
+    fn changes(
+        &self,
+        slots: &SlotSet,
+        after: Index,
+        bytes_max: usize,
+    ) -> Result<Changes, MachineError> {
+        let dirty = self.0.export_changes(&list(slots), after, bytes_max)?;
+        let left_bytes = dirty.left_keys.saturating_mul(dirty.bytes_per_key);
+        let has_overflown = dirty.left_keys > CHANGES_LEFT_MAX;
+        let (payload, upto) = (dirty.payload, dirty.upto);
         Ok(Changes { payload, upto, left_bytes, has_overflown })
     }
 
-    fn closing(&self, slots: &SlotSet, from: &Bytes, most: usize) -> Result<Piece, MachineError> {
-        self.0.export_closing(&list(slots), from, most).map(piece)
+    fn closing(
+        &self,
+        slots: &SlotSet,
+        from: &Bytes,
+        bytes_max: usize,
+    ) -> Result<Piece, MachineError> {
+        self.0.export_closing(&list(slots), from, bytes_max).map(piece)
     }
 
     fn live_sums(&self, slots: &SlotSet) -> Result<Sums, MachineError> {
-        let sums = self.0.live_sums(&list(slots))?;
-        Ok(Sums { keys: sums.keys, rows: sums.rows, records: sums.records })
+        let checksums = self.0.live_sums(&list(slots))?;
+        Ok(Sums { keys: checksums.keys, rows: checksums.rows, records: checksums.records })
     }
 }

@@ -103,7 +103,7 @@ pub(crate) fn level_of_call(call: &Bytes) -> Option<ClusterVersion> {
     match Call::from_bytes(call).ok()? {
         Call::Carry { command: GroupCommand { op: GroupOp::Chunk { payload, .. }, .. } } => payload
             .first()
-            .map_or(Some(ClusterVersion::FIRST), |level| ClusterVersion::known(*level)),
+            .map_or(Some(ClusterVersion::FIRST), |version| ClusterVersion::known(*version)),
         _ => Some(ClusterVersion::FIRST),
     }
 }
@@ -195,11 +195,11 @@ fn state(kind: u8, bytes: &[u8]) -> Bytes {
 ///
 /// # Errors
 /// Returns [`BadBytes`] if the state cannot be decoded or is the controller's.
-pub fn owned_slots_of(steward: &dyn SlotOwnership) -> Result<OwnedSlots, BadBytes> {
-    let bytes = steward.to_bytes();
-    let not = || BadBytes::new("the slot ownership state is not a data group's");
+pub fn owned_slots_of(ownership: &dyn SlotOwnership) -> Result<OwnedSlots, BadBytes> {
+    let bytes = ownership.to_bytes();
+    let wrong_kind = || BadBytes::new("the slot ownership state is not a data group's");
     let (_, bytes) =
-        bytes.split_first().filter(|(kind, _)| **kind == OWNED_SLOTS_TAG).ok_or_else(not)?;
+        bytes.split_first().filter(|(kind, _)| **kind == OWNED_SLOTS_TAG).ok_or_else(wrong_kind)?;
     OwnedSlots::from_bytes(bytes).map_err(unreadable)
 }
 
@@ -212,9 +212,9 @@ impl ControllerOwnership {
         // Slot incarnations store the log index in four bytes.
         let opens = matches!(op, Op::Plan { .. } | Op::Abort { .. } | Op::Split { .. });
         if opens && u32::try_from(index.0).is_err() {
-            let most = u64::from(u32::MAX);
-            let why = Refusal::TooMany { what: What::Attempts, most };
-            return kontiki_shard::Reply::Refused { why };
+            let max = u64::from(u32::MAX);
+            let reason = Refusal::TooMany { what: What::Attempts, most: max };
+            return kontiki_shard::Reply::Refused { why: reason };
         }
         self.0.decide(index, time, op)
     }
@@ -228,7 +228,7 @@ impl SlotOwnership for ControllerOwnership {
         call: &Bytes,
         _: &mut dyn SlotRows,
     ) -> Result<Bytes, BadBytes> {
-        let told = match Call::from_bytes(call).map_err(unreadable)? {
+        let response = match Call::from_bytes(call).map_err(unreadable)? {
             Call::Decide { op } => {
                 let reply = self.decide(index, time, &op);
                 let found = match op {
@@ -242,7 +242,7 @@ impl SlotOwnership for ControllerOwnership {
             }
             Call::Carry { .. } | Call::Share { .. } => Told::Elsewhere,
         };
-        Ok(told.to_bytes().into())
+        Ok(response.to_bytes().into())
     }
 
     fn query(&self, query: &Bytes, log_time: LogTime) -> Bytes {
@@ -262,11 +262,14 @@ impl SlotOwnership for ControllerOwnership {
             Ok(Query::Moves) => Answer::Moves { moves: controller.moves().cloned().collect() },
             Ok(Query::Move { id }) => Answer::Move { found: controller.answer(id) },
             Ok(Query::Duties { groups }) => {
-                let go_on = balance::may_go_on(controller.moves());
+                let runnable = balance::may_go_on(controller.moves());
                 let concerns = |group: GroupRef| groups.contains(&group.id);
-                let moves = controller.moves().filter(|found| go_on.contains(&found.tag.id));
+                let moves =
+                    controller.moves().filter(|migration| runnable.contains(&migration.tag.id));
                 let moves = moves
-                    .filter(|found| concerns(found.to) || found.from.is_some_and(concerns))
+                    .filter(|migration| {
+                        concerns(migration.to) || migration.from.is_some_and(concerns)
+                    })
                     .cloned()
                     .collect();
                 Answer::Duties { epoch: controller.configuration().epoch(), moves }
@@ -323,7 +326,7 @@ impl SlotOwnership for GroupOwnership {
         call: &Bytes,
         rows: &mut dyn SlotRows,
     ) -> Result<Bytes, BadBytes> {
-        let told = match Call::from_bytes(call).map_err(unreadable)? {
+        let response = match Call::from_bytes(call).map_err(unreadable)? {
             Call::Carry { command } => {
                 let mut rows = Rows(rows);
                 let verdict = self.0.apply(Entry { index, time }, &command, &mut rows);
@@ -334,7 +337,7 @@ impl SlotOwnership for GroupOwnership {
             }
             Call::Decide { .. } => Told::Elsewhere,
         };
-        Ok(told.to_bytes().into())
+        Ok(response.to_bytes().into())
     }
 
     fn query(&self, query: &Bytes, log_time: LogTime) -> Bytes {

@@ -12,13 +12,13 @@ struct Group {
 }
 
 fn open(store: MemStore) -> Machine<MemStore> {
-    let machine = Machine::open(store).expect("a sound store");
-    machine.with_stewards(Box::new(OwnershipBuilder)).expect("a sound steward")
+    let machine = Machine::open(store).expect("a valid store");
+    machine.with_stewards(Box::new(OwnershipBuilder)).expect("valid ownership state")
 }
 
 impl Group {
-    fn beginning(beginning: &Beginning) -> Self {
-        let store = Machine::found(MemStore::new(), BEGINS_AFTER, &*beginning.steward());
+    fn beginning(initial: &Beginning) -> Self {
+        let store = Machine::found(MemStore::new(), BEGINS_AFTER, &*initial.steward());
         Self { machine: open(store.expect("an empty store")), seq: 0 }
     }
 
@@ -43,7 +43,7 @@ impl Group {
         let payload = Proposal::write(LogTime(5), request).to_bytes();
         let id = LogId::new(Term(1), self.machine.applied().index.next());
         let mut outcomes: Vec<Outcome> = Vec::new();
-        self.machine.apply(&[(id, Some(payload))], &mut outcomes).expect("it applies");
+        self.machine.apply(&[(id, Some(payload))], &mut outcomes).expect("apply succeeds");
         outcomes.remove(0).verdict
     }
 
@@ -71,44 +71,44 @@ fn founders() -> Vec<(GroupId, Vec<NodeId>)> {
 }
 
 #[test]
-fn the_controller_is_told_and_asked_through_its_machine() {
-    let mut zero = Group::beginning(&Beginning::FoundingController(founders()));
+fn controller_serves_commands_and_queries() {
+    let mut controller = Group::beginning(&Beginning::FoundingController(founders()));
     let slots = SlotSet::range(Slot::default(), Slot::default());
     let plan = Op::Plan { at: Some(Epoch(1)), parts: vec![(slots, GroupId(2))] };
-    let told = zero.tell(&Call::Decide { op: plan });
-    let Ok(Told::Decided { reply: Decision::Planned { first, .. }, .. }) = told else {
-        panic!("{told:?}")
+    let response = controller.tell(&Call::Decide { op: plan });
+    let Ok(Told::Decided { reply: Decision::Planned { first, .. }, .. }) = response else {
+        panic!("{response:?}")
     };
-    for of_store in [zero.machine.store().clone(), zero.machine.into_store()] {
-        let again = Group { machine: open(of_store), seq: 0 };
-        let Ok(Answer::Move { found: MoveAnswer::UnderWay(found) }) =
-            again.ask(&Query::Move { id: first })
+    for store in [controller.machine.store().clone(), controller.machine.into_store()] {
+        let reopened = Group { machine: open(store), seq: 0 };
+        let Ok(Answer::Move { found: MoveAnswer::UnderWay(migration) }) =
+            reopened.ask(&Query::Move { id: first })
         else {
-            panic!("the move is unknown")
+            panic!("the migration is unknown")
         };
-        assert_eq!(found.phase, Phase::Planned);
+        assert_eq!(migration.phase, Phase::Planned);
         let groups = vec![GroupId(1)];
-        let duties = again.ask(&Query::Duties { groups });
-        assert_eq!(duties, Ok(Answer::Duties { epoch: Epoch(1), moves: vec![found] }));
+        let duties = reopened.ask(&Query::Duties { groups });
+        assert_eq!(duties, Ok(Answer::Duties { epoch: Epoch(1), moves: vec![migration] }));
         let groups = vec![GroupId(3)];
         let nothing = Answer::Duties { epoch: Epoch(1), moves: Vec::new() };
-        assert_eq!(again.ask(&Query::Duties { groups }), Ok(nothing));
-        assert_eq!(again.ask(&Query::Holdings), Ok(Answer::Elsewhere));
+        assert_eq!(reopened.ask(&Query::Duties { groups }), Ok(nothing));
+        assert_eq!(reopened.ask(&Query::Holdings), Ok(Answer::Elsewhere));
     }
 }
 
 #[test]
-fn group_zero_takes_no_keys() {
-    let mut zero = Group::beginning(&Beginning::FoundingController(founders()));
+fn controller_rejects_keys() {
+    let mut controller = Group::beginning(&Beginning::FoundingController(founders()));
     let slot = Slot::of(b"k");
-    assert_eq!(zero.write(&set(b"k")), Verdict::Closed { slot, gate: Gate::Away });
+    assert_eq!(controller.write(&set(b"k")), Verdict::Closed { slot, gate: Gate::Away });
 }
 
 #[test]
-fn founding_groups_serve_their_share_and_no_other() {
-    let group = |at| {
-        let id = GroupId(at as u32 + 1);
-        Group::beginning(&Beginning::FoundingGroup { group: id, at, of: 2 })
+fn initial_groups_serve_only_their_slots() {
+    let group = |index| {
+        let id = GroupId(index as u32 + 1);
+        Group::beginning(&Beginning::FoundingGroup { group: id, at: index, of: 2 })
     };
     let (mut first, mut second) = (group(0), group(1));
     for key in [&b"foo"[..], b"bar"] {
@@ -119,35 +119,35 @@ fn founding_groups_serve_their_share_and_no_other() {
         let expected = if is_low { (done, away) } else { (away, done) };
         assert_eq!((first.write(&set(key)), second.write(&set(key))), expected);
     }
-    let told = first.tell(&Call::Decide { op: Op::Leave { groups: vec![GroupId(2)] } });
-    assert_eq!(told, Ok(Told::Elsewhere));
+    let response = first.tell(&Call::Decide { op: Op::Leave { groups: vec![GroupId(2)] } });
+    assert_eq!(response, Ok(Told::Elsewhere));
 }
 
 #[test]
-fn a_group_that_had_everything_shares_from_one_entry_on() {
+fn first_share_call_enables_sharding() {
     let mut group = Group::unsharded();
     assert_eq!(group.write(&set(b"k")), Verdict::Done(Reply::Integer(1)));
     assert!(matches!(group.ask(&Query::Holdings), Err(OwnershipError::Refused(_))));
-    let named = GroupRef { id: GroupId(1), joined: 0 };
-    let share = Call::Share { group: named, controller: NodeId(3) };
-    let shares = Told::Shares { group: named, controller: Some(NodeId(3)) };
+    let group_ref = GroupRef { id: GroupId(1), joined: 0 };
+    let share = Call::Share { group: group_ref, controller: NodeId(3) };
+    let shares = Told::Shares { group: group_ref, controller: Some(NodeId(3)) };
     assert_eq!(group.tell(&share), Ok(shares.clone()));
     let other = GroupRef { id: GroupId(9), joined: 4 };
     let late = Call::Share { group: other, controller: NodeId(4) };
     assert_eq!(group.tell(&late), Ok(shares));
     assert_eq!(group.write(&set(b"k")), Verdict::Done(Reply::Integer(0)));
     let Ok(Answer::Holdings { serving, .. }) = group.ask(&Query::Holdings) else {
-        panic!("no holdings")
+        panic!("no owned slots")
     };
     assert_eq!(serving, SlotSet::all());
 }
 
 #[test]
-fn a_group_that_joined_serves_nothing() {
-    let named = GroupRef { id: GroupId(7), joined: 12 };
-    let mut group = Group::beginning(&Beginning::Joined(named));
+fn joined_group_serves_no_slots() {
+    let group_ref = GroupRef { id: GroupId(7), joined: 12 };
+    let mut group = Group::beginning(&Beginning::Joined(group_ref));
     let slot = Slot::of(b"k");
     assert_eq!(group.write(&set(b"k")), Verdict::Closed { slot, gate: Gate::Away });
-    let holdings = owned_slots_of(group.machine.steward().expect("it has one"));
-    assert_eq!(holdings.map(|holdings| holdings.group()).ok(), Some(named));
+    let owned_slots = owned_slots_of(group.machine.steward().expect("the group is sharded"));
+    assert_eq!(owned_slots.map(|owned_slots| owned_slots.group()).ok(), Some(group_ref));
 }

@@ -92,13 +92,13 @@ const FROZEN: u8 = 1;
 const AWAY: u8 = 2;
 
 impl FrameBuilder {
-    pub(crate) fn ask(&mut self, passed: &Forwarded) {
+    pub(crate) fn ask(&mut self, request: &Forwarded) {
         self.message(ASK, |out| {
-            put_boot_id(passed.asker.life, out);
-            out.extend_from_slice(&passed.asker.number.to_be_bytes());
-            out.extend_from_slice(&passed.group.0.to_be_bytes());
-            out.extend_from_slice(&passed.wait_ms.to_be_bytes());
-            match &passed.what {
+            put_boot_id(request.asker.life, out);
+            out.extend_from_slice(&request.asker.number.to_be_bytes());
+            out.extend_from_slice(&request.group.0.to_be_bytes());
+            out.extend_from_slice(&request.wait_ms.to_be_bytes());
+            match &request.what {
                 ForwardedRequest::Read(read) => {
                     out.push(READ);
                     out.extend_from_slice(read);
@@ -179,12 +179,12 @@ impl Frame {
         let wait_ms = self.u32(end)?;
         let kind = self.u8(end)?;
         let bytes = self.bytes.slice(self.at..end);
-        let what = match kind {
+        let body = match kind {
             READ => ForwardedRequest::Read(bytes),
             WRITE => ForwardedRequest::Write(bytes),
             _ => return self.bad("unknown kind of request"),
         };
-        Ok(PeerMessage::Ask(Forwarded { asker, group, wait_ms, what }))
+        Ok(PeerMessage::Ask(Forwarded { asker, group, wait_ms, what: body }))
     }
 
     pub(super) fn answer(&mut self, end: usize) -> Result<PeerMessage, FrameError> {

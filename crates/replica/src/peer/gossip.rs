@@ -96,33 +96,33 @@ pub struct Led {
 }
 
 impl FrameBuilder {
-    pub(crate) fn news(&mut self, news: &Gossip) {
+    pub(crate) fn news(&mut self, gossip: &Gossip) {
         self.message(GOSSIP, |out| {
-            put_boot_id(news.life, out);
+            put_boot_id(gossip.life, out);
             // Offset by one, so that zero encodes `None`.
-            let epoch = news.epoch.map_or(0, |epoch| epoch.0.saturating_add(1));
+            let epoch = gossip.epoch.map_or(0, |epoch| epoch.0.saturating_add(1));
             out.extend_from_slice(&epoch.to_be_bytes());
-            out.extend_from_slice(&news.led.to_be_bytes());
-            out.extend_from_slice(&news.log_time.0.to_be_bytes());
-            put_boot_id(news.your_life, out);
-            out.extend_from_slice(&news.your_led.to_be_bytes());
+            out.extend_from_slice(&gossip.led.to_be_bytes());
+            out.extend_from_slice(&gossip.log_time.0.to_be_bytes());
+            put_boot_id(gossip.your_life, out);
+            out.extend_from_slice(&gossip.your_led.to_be_bytes());
             // Older releases stop reading here.
-            out.push(match news.space {
+            out.push(match gossip.space {
                 StorageSpace::Enough => 0,
                 StorageSpace::Reserved => 1,
                 StorageSpace::Spent => 2,
             });
-            if let Some(sent) = news.mail {
+            if let Some(sent) = gossip.mail {
                 out.extend_from_slice(&sent.to_be_bytes());
-                out.extend_from_slice(&news.events.version.to_be_bytes());
-                out.extend_from_slice(&news.events.flags.bits().to_be_bytes());
-                out.extend_from_slice(&news.limit.version.to_be_bytes());
-                out.extend_from_slice(&news.limit.limit.bytes.to_be_bytes());
-                out.push(news.limit.limit.policy.number());
-                out.push(u8::from(news.keys.is_some()));
-                news.keys.iter().for_each(|keys| put_key_counts(keys, out));
-                out.push(u8::from(news.mail_before_restart.is_some()));
-                out.extend(news.mail_before_restart.iter().flat_map(|sent| sent.to_be_bytes()));
+                out.extend_from_slice(&gossip.events.version.to_be_bytes());
+                out.extend_from_slice(&gossip.events.flags.bits().to_be_bytes());
+                out.extend_from_slice(&gossip.limit.version.to_be_bytes());
+                out.extend_from_slice(&gossip.limit.limit.bytes.to_be_bytes());
+                out.push(gossip.limit.limit.policy.number());
+                out.push(u8::from(gossip.keys.is_some()));
+                gossip.keys.iter().for_each(|keys| put_key_counts(keys, out));
+                out.push(u8::from(gossip.mail_before_restart.is_some()));
+                out.extend(gossip.mail_before_restart.iter().flat_map(|sent| sent.to_be_bytes()));
             }
         });
     }
@@ -216,7 +216,7 @@ impl Frame {
     }
 
     pub(super) fn led(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
-        let life = self.life(end)?;
+        let boot_id = self.life(end)?;
         let (from, to) = (self.u64(end)?, self.u64(end)?);
         let mut groups = Vec::new();
         while self.at < end {
@@ -224,7 +224,7 @@ impl Frame {
             let voters = (0..self.u8(end)?).map(|_| self.u64(end).map(NodeId));
             groups.push(LedGroup { group, term, voters: voters.collect::<Result<_, _>>()? });
         }
-        Ok(PeerMessage::Led(Led { life, from, to, groups }))
+        Ok(PeerMessage::Led(Led { life: boot_id, from, to, groups }))
     }
 
     pub(super) fn configuration(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
@@ -253,7 +253,7 @@ fn put_key_counts(counts: &KeyCounts, out: &mut Vec<u8>) {
     }
 }
 
-pub(super) fn put_boot_id(life: BootId, out: &mut Vec<u8>) {
-    out.extend_from_slice(&life.incarnation.0.to_be_bytes());
-    out.extend_from_slice(&life.boot.to_be_bytes());
+pub(super) fn put_boot_id(boot_id: BootId, out: &mut Vec<u8>) {
+    out.extend_from_slice(&boot_id.incarnation.0.to_be_bytes());
+    out.extend_from_slice(&boot_id.boot.to_be_bytes());
 }

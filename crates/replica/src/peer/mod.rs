@@ -164,12 +164,12 @@ impl FrameBuilder {
         });
     }
 
-    pub(crate) fn refused(&mut self, group: GroupId, client: ClientId, seq: Seq, why: Refusal) {
+    pub(crate) fn refused(&mut self, group: GroupId, client: ClientId, seq: Seq, reason: Refusal) {
         self.message(REFUSED, |out| {
             out.extend_from_slice(&group.0.to_be_bytes());
             out.extend_from_slice(&client.to_bytes());
             out.extend_from_slice(&seq.0.to_be_bytes());
-            out.push(match why {
+            out.push(match reason {
                 Refusal::NotLeader => 1,
                 Refusal::Overloaded => 2,
                 Refusal::StorageFull => 3,
@@ -210,9 +210,9 @@ impl FrameBuilder {
         self.message(IO_PAUSE, |_| {});
     }
 
-    pub(crate) fn work(&mut self, work: &[(Slot, u32)]) {
+    pub(crate) fn work(&mut self, load: &[(Slot, u32)]) {
         self.message(WORK, |out| {
-            for (slot, requests) in work {
+            for (slot, requests) in load {
                 out.extend_from_slice(&slot.get().to_be_bytes());
                 out.extend_from_slice(&requests.to_be_bytes());
             }
@@ -238,12 +238,12 @@ impl FrameBuilder {
             self.bytes.resize(HEADER_BYTES, 0);
         }
         self.bytes.push(kind);
-        let at = self.bytes.len();
+        let offset = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
         write(&mut self.bytes);
         // The limits on entries and appends keep a frame far below 4 GiB.
-        let length = (self.bytes.len() - at - 4) as u32;
-        self.bytes[at..at + 4].copy_from_slice(&length.to_be_bytes());
+        let length = (self.bytes.len() - offset - 4) as u32;
+        self.bytes[offset..offset + 4].copy_from_slice(&length.to_be_bytes());
     }
 }
 
@@ -345,14 +345,14 @@ impl Frame {
             REFUSED => {
                 let (group, client, seq) =
                     (GroupId(self.u32(end)?), self.client(end)?, self.u64(end)?);
-                let why = match self.u8(end)? {
+                let reason = match self.u8(end)? {
                     1 => Refusal::NotLeader,
                     2 => Refusal::Overloaded,
                     3 => Refusal::StorageFull,
                     4 => Refusal::OutOfMemory,
                     _ => return self.bad("unknown refusal"),
                 };
-                PeerMessage::Refused(group, client, Seq(seq), why)
+                PeerMessage::Refused(group, client, Seq(seq), reason)
             }
             INFO => PeerMessage::Info(self.info(end)?),
             GOSSIP => self.news(end)?,
@@ -405,14 +405,14 @@ impl Frame {
     }
 
     fn work(&mut self, end: usize) -> Result<Vec<(Slot, u32)>, FrameError> {
-        let mut work = Vec::new();
+        let mut load = Vec::new();
         while self.at < end {
             match Slot::new(self.u16(end)?) {
-                Some(slot) => work.push((slot, self.u32(end)?)),
+                Some(slot) => load.push((slot, self.u32(end)?)),
                 None => return self.bad("there is no such slot"),
             }
         }
-        Ok(work)
+        Ok(load)
     }
 
     fn readiness(&mut self, end: usize) -> Result<Readiness, FrameError> {
@@ -464,10 +464,10 @@ impl Frame {
 
     fn address(&mut self, end: usize) -> Result<String, FrameError> {
         let length = usize::from(self.u16(end)?);
-        let at = self.at;
+        let offset = self.at;
         let bytes = self.take(length, end)?;
         String::from_utf8(bytes.to_vec())
-            .map_err(|_| FrameError::Malformed { at, what: "an address is not UTF-8" })
+            .map_err(|_| FrameError::Malformed { at: offset, what: "an address is not UTF-8" })
     }
 
     fn bad<T>(&self, what: &'static str) -> Result<T, FrameError> {
@@ -498,9 +498,9 @@ mod tests {
             level_max: ClusterVersion::NEWEST,
             ..NodeInfo::default()
         });
-        let life = BootId { incarnation: Incarnation(5), boot: 1 };
+        let boot_id = BootId { incarnation: Incarnation(5), boot: 1 };
         builder.news(&Gossip {
-            life,
+            life: boot_id,
             epoch: Some(Epoch(0)),
             led: 3,
             log_time: LogTime(9),
@@ -514,9 +514,9 @@ mod tests {
             keys: Some(key_counts()),
         });
         builder.led(&led());
-        let asker = Asker { life, number: 4 };
-        let what = ForwardedRequest::Write(Bytes::from_static(b"proposal"));
-        builder.ask(&Forwarded { asker, group: GroupId(2), wait_ms: 500, what });
+        let asker = Asker { life: boot_id, number: 4 };
+        let body = ForwardedRequest::Write(Bytes::from_static(b"proposal"));
+        builder.ask(&Forwarded { asker, group: GroupId(2), wait_ms: 500, what: body });
         for answer in answers() {
             builder.answer(asker, &answer);
         }
@@ -570,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_survive_a_frame() {
+    fn messages_round_trip() {
         let (wall, _) = Frame::open(sample()).expect("well-formed");
         assert_eq!(wall, LogTime(77));
         let messages = read_all(sample()).expect("well-formed");
@@ -582,35 +582,35 @@ mod tests {
             if info.resp == "127.0.0.1:7003" && info.resp_tls == "127.0.0.1:7403"
                 && info.resp_cluster == "127.0.0.1:7163" && info.readiness == Readiness::Stopping
                 && (info.level, info.level_max) == (ClusterVersion::FIRST, ClusterVersion::NEWEST)));
-        assert!(matches!(&messages[3], PeerMessage::News(news)
-            if news.epoch == Some(Epoch(0)) && news.life.boot == 1 && news.your_led == 7
-                && news.keys == Some(key_counts()) && news.mail_before_restart == Some(3)));
-        assert!(matches!(&messages[4], PeerMessage::Led(told) if *told == led()));
+        assert!(matches!(&messages[3], PeerMessage::News(gossip)
+            if gossip.epoch == Some(Epoch(0)) && gossip.life.boot == 1 && gossip.your_led == 7
+                && gossip.keys == Some(key_counts()) && gossip.mail_before_restart == Some(3)));
+        assert!(matches!(&messages[4], PeerMessage::Led(decoded) if *decoded == led()));
         assert!(matches!(&messages[5], PeerMessage::Ask(Forwarded { wait_ms: 500, what, .. })
             if matches!(what, ForwardedRequest::Write(bytes) if bytes == "proposal")));
-        let shown = |answer: &ForwardedAnswer| format!("{answer:?}");
+        let debug = |answer: &ForwardedAnswer| format!("{answer:?}");
         let Some((PeerMessage::Hush, messages)) = messages[6..].split_last() else {
             panic!("{messages:?}")
         };
-        let Some((PeerMessage::Work(work), messages)) = messages.split_last() else {
+        let Some((PeerMessage::Work(load), messages)) = messages.split_last() else {
             panic!("{messages:?}")
         };
-        assert_eq!(work[..], [(Slot::of(b"k"), 70_000), (Slot::of(b"l"), 1)]);
+        assert_eq!(load[..], [(Slot::of(b"k"), 70_000), (Slot::of(b"l"), 1)]);
         let (last, answered) = messages.split_last().expect("messages");
         assert!(matches!(last, PeerMessage::Asked(asked) if *asked == kind()));
         let received = answered.iter().map(|message| match message {
-            PeerMessage::Answer(Asker { number: 4, .. }, answer) => shown(answer),
+            PeerMessage::Answer(Asker { number: 4, .. }, answer) => debug(answer),
             other => panic!("{other:?}"),
         });
-        assert_eq!(received.collect::<Vec<_>>(), answers().iter().map(shown).collect::<Vec<_>>());
+        assert_eq!(received.collect::<Vec<_>>(), answers().iter().map(debug).collect::<Vec<_>>());
     }
 
     #[test]
-    fn whereabouts_of_older_builds_end_earlier() {
+    fn decodes_node_info_of_older_releases() {
         let mut builder = FrameBuilder::default();
         let info = NodeInfo { readiness: Readiness::Starting, ..NodeInfo::default() };
         builder.info(&info);
-        let whole = builder.bytes.len();
+        let full = builder.bytes.len();
         let cases = [
             (4, Readiness::Starting),
             (6, Readiness::Starting),
@@ -618,17 +618,19 @@ mod tests {
             (9, Readiness::Ready),
         ];
         for (missing, readiness) in cases {
-            let mut cut = FrameBuilder { bytes: builder.bytes[..whole - missing].to_vec() };
-            let length = (whole - missing - HEADER_BYTES - 5) as u32;
-            cut.bytes[HEADER_BYTES + 1..HEADER_BYTES + 5].copy_from_slice(&length.to_be_bytes());
-            let messages = read_all(cut.take(LogTime(1)).expect("a message")).expect("well-formed");
+            let mut truncated = FrameBuilder { bytes: builder.bytes[..full - missing].to_vec() };
+            let length = (full - missing - HEADER_BYTES - 5) as u32;
+            truncated.bytes[HEADER_BYTES + 1..HEADER_BYTES + 5]
+                .copy_from_slice(&length.to_be_bytes());
+            let messages =
+                read_all(truncated.take(LogTime(1)).expect("a message")).expect("well-formed");
             let [PeerMessage::Info(read)] = &messages[..] else { panic!("{messages:?}") };
             assert_eq!(*read, NodeInfo { readiness, ..info.clone() });
         }
     }
 
     #[test]
-    fn a_reply_that_is_too_large_to_be_passed_on_is_a_failure() {
+    fn oversized_reply_becomes_failure() {
         let mut builder = FrameBuilder::default();
         let value = Bytes::from(vec![b'x'; 3 << 20]);
         let asker = Asker { life: BootId::default(), number: 1 };
@@ -644,27 +646,27 @@ mod tests {
     }
 
     #[test]
-    fn any_cut_and_any_changed_bit_is_noticed() {
-        let whole = sample();
-        for end in 0..whole.len() {
-            assert!(read_all(whole.slice(..end)).is_err(), "cut at {end}");
+    fn detects_truncation_and_bit_flips() {
+        let full = sample();
+        for end in 0..full.len() {
+            assert!(read_all(full.slice(..end)).is_err(), "cut at {end}");
         }
-        for at in 0..whole.len() {
+        for offset in 0..full.len() {
             for bit in 0..8 {
-                let mut bytes = whole.to_vec();
-                bytes[at] ^= 1 << bit;
-                assert!(read_all(bytes.into()).is_err(), "bit {bit} of byte {at}");
+                let mut bytes = full.to_vec();
+                bytes[offset] ^= 1 << bit;
+                assert!(read_all(bytes.into()).is_err(), "bit {bit} of byte {offset}");
             }
         }
     }
 
     #[test]
-    fn a_well_formed_checksum_over_ill_formed_messages_is_survived() {
-        let whole = sample();
-        for at in HEADER_BYTES..whole.len() {
+    fn malformed_messages_do_not_panic() {
+        let full = sample();
+        for offset in HEADER_BYTES..full.len() {
             for bit in 0..8 {
-                let mut bytes = whole.to_vec();
-                bytes[at] ^= 1 << bit;
+                let mut bytes = full.to_vec();
+                bytes[offset] ^= 1 << bit;
                 let checksum = crc32c::crc32c(&bytes[CHECKSUM.end..]);
                 bytes[CHECKSUM].copy_from_slice(&checksum.to_be_bytes());
                 let _ = read_all(bytes.into());
@@ -673,18 +675,18 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_comes_twice_is_known_for_a_while() {
-        let mut taken = SeenFrames::default();
-        assert!(taken.is_first(NodeId(1), 7) && taken.is_first(NodeId(2), 7));
-        assert!(!taken.is_first(NodeId(1), 7));
+    fn detects_duplicate_frames_within_window() {
+        let mut seen = SeenFrames::default();
+        assert!(seen.is_first(NodeId(1), 7) && seen.is_first(NodeId(2), 7));
+        assert!(!seen.is_first(NodeId(1), 7));
         for checksum in 100..100 + SEEN_FRAMES_MAX as u32 {
-            assert!(taken.is_first(NodeId(1), checksum));
+            assert!(seen.is_first(NodeId(1), checksum));
         }
-        assert!(taken.is_first(NodeId(1), 7));
+        assert!(seen.is_first(NodeId(1), 7));
     }
 
     #[test]
-    fn an_unknown_version_is_named() {
+    fn rejects_unknown_version() {
         assert_eq!(
             read_all(Bytes::from_static(&[9, 0])).expect_err("refused"),
             FrameError::Version { found: 9 }

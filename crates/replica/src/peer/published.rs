@@ -21,9 +21,9 @@ const CHANNEL: u8 = 0;
 const SHARD: u8 = 1;
 
 impl FrameBuilder {
-    pub(crate) fn published(&mut self, life: BootId, number: u64, message: &Message) {
+    pub(crate) fn published(&mut self, boot_id: BootId, number: u64, message: &Message) {
         self.message(PUBLISHED, |out| {
-            put_boot_id(life, out);
+            put_boot_id(boot_id, out);
             out.extend_from_slice(&number.to_be_bytes());
             out.push(if message.topic == Topic::Shard { SHARD } else { CHANNEL });
             // The length is bounded by the entry size limit.
@@ -36,7 +36,7 @@ impl FrameBuilder {
 
 impl Frame {
     pub(super) fn published(&mut self, end: usize) -> Result<PeerMessage, FrameError> {
-        let (life, number) = (self.life(end)?, self.u64(end)?);
+        let (boot_id, number) = (self.life(end)?, self.u64(end)?);
         let topic = match self.u8(end)? {
             CHANNEL => Topic::Channel,
             SHARD => Topic::Shard,
@@ -46,6 +46,6 @@ impl Frame {
         let channel = Bytes::copy_from_slice(self.take(length, end)?);
         let payload = Bytes::copy_from_slice(self.take(end - self.at, end)?);
         let message = Message { topic, channel, payload };
-        Ok(PeerMessage::Published(Published { life, number, message }))
+        Ok(PeerMessage::Published(Published { life: boot_id, number, message }))
     }
 }

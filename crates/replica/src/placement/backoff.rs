@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_comes_back_again_and_again_stays_longer_each_time() {
+    fn repeated_transfers_back_off() {
         let (group, mut pace) = (GroupId(7), Pace::default());
         let (mut now, mut waits) = (Instant(0), Vec::new());
         for _ in 0..7 {

@@ -58,8 +58,8 @@ pub fn place(
         return Placing::Wait;
     }
     let alive = |node: NodeId| nodes.iter().find(|(info, alive)| info.id == node && *alive);
-    let votes = |node: NodeId| membership.voters.iter().any(|voter| voter.node == node);
-    let missing = || wanted.iter().copied().filter(|node| !votes(*node));
+    let is_voter = |node: NodeId| membership.voters.iter().any(|voter| voter.node == node);
+    let missing = || wanted.iter().copied().filter(|node| !is_voter(*node));
     // Add all missing voters before removing any.
     if let Some((node, _)) = missing().find_map(alive) {
         return Placing::Change(ChangeKind::Add(node.id, node.incarnation));
@@ -127,11 +127,11 @@ pub fn controller_nodes(configuration: &Configuration, members: &[NodeId]) -> Ve
     for node in configuration.groups().flat_map(|(_, group)| &group.nodes) {
         *replicas.entry(*node).or_default() += 1;
     }
-    let most = replicas.len().min(CONTROLLER_REPLICAS_MAX);
-    let count = most.saturating_sub(usize::from(most.is_multiple_of(2))).max(1);
-    let stay = members.iter().copied().filter(|node| replicas.contains_key(node));
-    let come = replicas.keys().copied().filter(|node| !members.contains(node));
-    stay.chain(come).take(count).collect()
+    let max = replicas.len().min(CONTROLLER_REPLICAS_MAX);
+    let count = max.saturating_sub(usize::from(max.is_multiple_of(2))).max(1);
+    let current = members.iter().copied().filter(|node| replicas.contains_key(node));
+    let added = replicas.keys().copied().filter(|node| !members.contains(node));
+    current.chain(added).take(count).collect()
 }
 
 /// Returns the id of the first replica of a group that joined at the controller's log index
@@ -146,10 +146,10 @@ pub fn life_of(replica: ReplicaId) -> u64 {
     if replica.0 & JOINED == 0 { 0 } else { (replica.0 & !JOINED) >> GENERATION_SHIFT }
 }
 
-/// Returns the id of the replica added at `index` in the same group as `of`. Returns `None` for an
-/// initial group, whose replica ids have a different layout.
-pub(crate) fn later_replica(of: ReplicaId, index: u64) -> Option<ReplicaId> {
-    (of.0 & JOINED != 0).then_some(ReplicaId(of.0 & !INDEX_MASK | index & INDEX_MASK))
+/// Returns the id of the replica added at `index` in the same group as `sibling`. Returns `None`
+/// for an initial group, whose replica ids have a different layout.
+pub(crate) fn later_replica(sibling: ReplicaId, index: u64) -> Option<ReplicaId> {
+    (sibling.0 & JOINED != 0).then_some(ReplicaId(sibling.0 & !INDEX_MASK | index & INDEX_MASK))
 }
 
 #[cfg(test)]

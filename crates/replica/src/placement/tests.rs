@@ -56,41 +56,41 @@ fn known(dead: &[u64]) -> Vec<(NodeInfo, bool)> {
 }
 
 #[test]
-fn what_is_missing_comes_before_what_is_not_wanted_goes() {
-    let wish = nodes(&[1, 2, 4]);
+fn adds_before_removing() {
+    let desired = nodes(&[1, 2, 4]);
     let add = Placing::Change(ChangeKind::Add(NodeId(4), Incarnation(4)));
-    assert_eq!(place(&status(&[1, 2, 3]), &wish, None, &known(&[])), add);
-    assert_eq!(place(&status(&[1, 2, 3]), &wish, None, &known(&[4])), Placing::Wait);
+    assert_eq!(place(&status(&[1, 2, 3]), &desired, None, &known(&[])), add);
+    assert_eq!(place(&status(&[1, 2, 3]), &desired, None, &known(&[4])), Placing::Wait);
     let remove = Placing::Change(ChangeKind::Remove(NodeId(3)));
-    assert_eq!(place(&status(&[1, 2, 3, 4]), &wish, None, &known(&[])), remove);
-    assert_eq!(place(&status(&[1, 2, 4]), &wish, None, &known(&[])), Placing::Settled);
+    assert_eq!(place(&status(&[1, 2, 3, 4]), &desired, None, &known(&[])), remove);
+    assert_eq!(place(&status(&[1, 2, 4]), &desired, None, &known(&[])), Placing::Settled);
 }
 
 #[test]
-fn a_leader_that_is_not_wanted_hands_over() {
-    let wish = nodes(&[2, 3, 4]);
-    let transfer_leaderships = |to| Placing::Change(ChangeKind::Transfer(NodeId(to)));
-    assert_eq!(place(&status(&[1, 2, 3, 4]), &wish, None, &known(&[])), transfer_leaderships(2));
-    assert_eq!(place(&status(&[1, 2, 3, 4]), &wish, None, &known(&[2])), transfer_leaderships(3));
+fn unwanted_leader_transfers() {
+    let desired = nodes(&[2, 3, 4]);
+    let transfer_to = |to| Placing::Change(ChangeKind::Transfer(NodeId(to)));
+    assert_eq!(place(&status(&[1, 2, 3, 4]), &desired, None, &known(&[])), transfer_to(2));
+    assert_eq!(place(&status(&[1, 2, 3, 4]), &desired, None, &known(&[2])), transfer_to(3));
 }
 
 #[test]
-fn the_node_that_is_to_lead_gets_the_group_once_it_has_everything() {
-    let wish = nodes(&[2, 1, 3]);
+fn preferred_leader_takes_over_once_caught_up() {
+    let desired = nodes(&[2, 1, 3]);
     let three = || status(&[1, 2, 3]);
     let to = |leader| Some(NodeId(leader));
     let transfer = Placing::Change(ChangeKind::Transfer(NodeId(2)));
-    assert_eq!(place(&three(), &wish, to(2), &known(&[])), transfer);
-    assert_eq!(place(&three(), &wish, to(1), &known(&[])), Placing::Settled);
-    assert_eq!(place(&three(), &wish, None, &known(&[])), Placing::Settled);
+    assert_eq!(place(&three(), &desired, to(2), &known(&[])), transfer);
+    assert_eq!(place(&three(), &desired, to(1), &known(&[])), Placing::Settled);
+    assert_eq!(place(&three(), &desired, None, &known(&[])), Placing::Settled);
     let mut behind = three();
     behind.commit = Index(1000);
-    assert_eq!(place(&behind, &wish, to(2), &known(&[])), Placing::Wait);
+    assert_eq!(place(&behind, &desired, to(2), &known(&[])), Placing::Wait);
     assert_eq!(place(&three(), &[], to(2), &known(&[])), Placing::Settled);
 }
 
 #[test]
-fn a_node_that_is_about_to_stop_is_to_lead_nothing() {
+fn stopping_node_leads_nothing() {
     let groups: Vec<_> = [(1, [1, 2, 3]), (2, [2, 3, 1]), (3, [3, 1, 2])]
         .map(|(id, ids)| (GroupId(id), nodes(&ids)))
         .into();
@@ -119,25 +119,25 @@ fn one_change_at_a_time() {
 }
 
 #[test]
-fn the_controller_is_where_groups_are() {
+fn controller_is_placed_on_data_nodes() {
     let groups = |ids: &[&[u64]]| {
         let groups: Vec<_> = (1..).map(GroupId).zip(ids.iter().map(|ids| nodes(ids))).collect();
         Controller::founding(&groups).configuration().clone()
     };
-    let some = groups(&[&[1, 2, 3], &[4, 5, 6]]);
-    assert_eq!(controller_nodes(&some, &nodes(&[2, 3, 9])), nodes(&[2, 3, 1, 4, 5]));
-    let few = groups(&[&[1, 2, 3, 4]]);
-    assert_eq!(controller_nodes(&few, &nodes(&[4, 3])), nodes(&[4, 3, 1]));
+    let large = groups(&[&[1, 2, 3], &[4, 5, 6]]);
+    assert_eq!(controller_nodes(&large, &nodes(&[2, 3, 9])), nodes(&[2, 3, 1, 4, 5]));
+    let small = groups(&[&[1, 2, 3, 4]]);
+    assert_eq!(controller_nodes(&small, &nodes(&[4, 3])), nodes(&[4, 3, 1]));
     assert_eq!(controller_nodes(&groups(&[&[7, 8]]), &nodes(&[8, 7])), nodes(&[8]));
 }
 
 #[test]
-fn replica_ids_tell_the_life_of_a_group() {
+fn replica_ids_encode_generation() {
     let first = first_replica(300);
     assert_eq!(life_of(first), 300);
-    let later = later_replica(first, 12).expect("of a group that has joined");
+    let later = later_replica(first, 12).expect("a joined group");
     assert_eq!(life_of(later), 300);
-    assert!(later > first && later != later_replica(first, 13).expect("another"));
+    assert!(later > first && later != later_replica(first, 13).expect("a joined group"));
     assert_ne!(later_replica(first_replica(301), 12), Some(later));
     assert_eq!((life_of(ReplicaId(1)), later_replica(ReplicaId(1 << 40 | 5), 12)), (0, None));
 }

@@ -28,14 +28,14 @@ pub(crate) struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// Records a group's transition from `was` to `rest`. `None` means active.
+    /// Records a group's transition from `old` to `new`. `None` means active.
     pub(crate) fn set(
         &mut self,
         group: GroupId,
-        was: Option<&Quiescence>,
-        rest: Option<&Quiescence>,
+        old: Option<&Quiescence>,
+        new: Option<&Quiescence>,
     ) {
-        match was {
+        match old {
             Some(Quiescence::Following(node)) => {
                 if let Some(groups) = self.following.get_mut(node) {
                     groups.remove(&group);
@@ -56,7 +56,7 @@ impl FailureDetector {
             }
             None => {}
         }
-        match rest {
+        match new {
             Some(Quiescence::Following(node)) => {
                 self.following.entry(*node).or_default().insert(group);
             }
@@ -65,8 +65,8 @@ impl FailureDetector {
             }
             None => {}
         }
-        self.resting += usize::from(rest.is_some());
-        self.resting -= usize::from(was.is_some());
+        self.resting += usize::from(new.is_some());
+        self.resting -= usize::from(old.is_some());
     }
 
     /// Returns the number of quiescent groups.
@@ -75,7 +75,7 @@ impl FailureDetector {
     }
 
     /// Records that a frame was sent to `node`.
-    pub(crate) fn sent(&mut self, now: Instant, node: NodeId) {
+    pub(crate) fn record_sent(&mut self, now: Instant, node: NodeId) {
         self.sent.insert(node, now);
     }
 
@@ -95,20 +95,30 @@ impl FailureDetector {
     }
 
     /// Returns the monitored peers that have timed out.
-    pub(crate) fn silent(&self, now: Instant, walls: &WallClocks, limit: Duration) -> Vec<NodeId> {
-        let silent = |node: &&NodeId| silent_at(walls, **node, limit) <= now;
-        self.following.keys().filter(silent).copied().collect()
+    pub(crate) fn silent(
+        &self,
+        now: Instant,
+        clocks: &WallClocks,
+        timeout: Duration,
+    ) -> Vec<NodeId> {
+        let has_timed_out = |node: &&NodeId| silent_at(clocks, **node, timeout) <= now;
+        self.following.keys().filter(has_timed_out).copied().collect()
     }
 
     /// Returns the time of the next keepalive or timeout.
-    pub(crate) fn next(&self, walls: &WallClocks, interval: Duration, limit: Duration) -> Instant {
-        let beats = self.leading.keys().map(|&node| self.beat_at(node, interval));
-        let silence = self.following.keys().map(|&node| silent_at(walls, node, limit));
-        beats.chain(silence).min().unwrap_or(Instant::MAX)
+    pub(crate) fn next(
+        &self,
+        clocks: &WallClocks,
+        interval: Duration,
+        timeout: Duration,
+    ) -> Instant {
+        let keepalives = self.leading.keys().map(|&node| self.beat_at(node, interval));
+        let timeouts = self.following.keys().map(|&node| silent_at(clocks, node, timeout));
+        keepalives.chain(timeouts).min().unwrap_or(Instant::MAX)
     }
 }
 
 /// Returns when a peer times out unless another frame arrives.
-fn silent_at(walls: &WallClocks, node: NodeId, limit: Duration) -> Instant {
-    walls.last_contact(node).map_or(Instant(0), |heard| heard + limit)
+fn silent_at(clocks: &WallClocks, node: NodeId, timeout: Duration) -> Instant {
+    clocks.last_contact(node).map_or(Instant(0), |last_contact| last_contact + timeout)
 }

@@ -159,7 +159,7 @@ impl Replicas {
 
     /// Notifies every replica that the node has finished starting.
     pub(crate) fn finish_starting(&mut self) {
-        self.groups.iter_mut().for_each(|(_, group)| group.starts(false));
+        self.groups.iter_mut().for_each(|(_, group)| group.set_starting(false));
     }
 
     /// Includes a group in the next flush.

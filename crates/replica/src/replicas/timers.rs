@@ -9,21 +9,21 @@ use kontiki_types::{GroupId, Instant};
 pub(crate) struct Timers(BTreeSet<(Instant, GroupId)>);
 
 impl Timers {
-    /// Moves a group's deadline from `set` to `deadline`. [`Instant::MAX`] means none.
+    /// Moves a group's deadline from `current` to `deadline`. [`Instant::MAX`] means none.
     ///
     /// Most messages only postpone a deadline. Callers may skip the update then, since one early
     /// wake-up is cheaper.
-    pub(crate) fn set(&mut self, group: GroupId, set: &mut Instant, deadline: Instant) {
-        if *set == deadline {
+    pub(crate) fn set(&mut self, group: GroupId, current: &mut Instant, deadline: Instant) {
+        if *current == deadline {
             return;
         }
-        if *set < Instant::MAX {
-            self.0.remove(&(*set, group));
+        if *current < Instant::MAX {
+            self.0.remove(&(*current, group));
         }
         if deadline < Instant::MAX {
             self.0.insert((deadline, group));
         }
-        *set = deadline;
+        *current = deadline;
     }
 
     /// Returns the earliest deadline.
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_due_comes_in_order_and_what_was_moved_does_not() {
+    fn due_returns_current_deadlines_in_order() {
         let mut timers = Timers::default();
         let mut set = [Instant::MAX; 4];
         for (group, deadline) in [(0, 30), (1, 10), (2, 20), (3, 10)] {

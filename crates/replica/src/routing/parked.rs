@@ -65,10 +65,10 @@ impl ParkedRequests {
             }
             Ask::Write(write) => {
                 let id = (write.client, write.seq);
-                let before = self.writes.remove(&id);
-                routed.attempts += before.as_ref().map_or(0, |before| before.attempts);
+                let superseded = self.writes.remove(&id);
+                routed.attempts += superseded.as_ref().map_or(0, |superseded| superseded.attempts);
                 self.writes.insert(id, routed);
-                before
+                superseded
             }
         }
     }
@@ -84,8 +84,8 @@ impl ParkedRequests {
     pub(super) fn expire(&mut self, now: Instant, expired: &mut Vec<Routed>) {
         let writes = take_out(&mut self.writes, |write| write.give_up <= now);
         expired.extend(writes.into_iter().map(|(_, write)| write));
-        while let Some(at) = self.reads.iter().position(|read| read.give_up <= now) {
-            expired.extend(self.reads.remove(at));
+        while let Some(index) = self.reads.iter().position(|read| read.give_up <= now) {
+            expired.extend(self.reads.remove(index));
         }
     }
 }

@@ -10,7 +10,7 @@ const AWAY: u64 = 3;
 const ONE: Target = Target::Group(GroupId(1));
 
 #[test]
-fn a_node_is_ready_once_it_has_applied_what_it_lacked() {
+fn node_is_ready_after_catching_up() {
     let mut world = World::new(3, &[(1, &[1, 2, 3])]);
     world.cut.insert(NodeId(AWAY));
     world.until_led(&[1]);
@@ -20,7 +20,7 @@ fn a_node_is_ready_once_it_has_applied_what_it_lacked() {
         let ticket = world.ask(leader, ONE, Ask::Write(write));
         assert!(matches!(world.answer(leader, ticket), Answer::Reply(Reply::Ok)));
     }
-    let heard = |world: &mut World| {
+    let readiness = |world: &mut World| {
         let nodes = world.core(leader).nodes();
         nodes.iter().find(|(info, _)| info.id == NodeId(AWAY)).expect("a node").0.readiness
     };
@@ -28,13 +28,13 @@ fn a_node_is_ready_once_it_has_applied_what_it_lacked() {
     world.cut.clear();
     world.run(1000);
     // By now the node has the log, but has not applied it.
-    assert_eq!(heard(&mut world), Readiness::Starting);
+    assert_eq!(readiness(&mut world), Readiness::Starting);
     let ticket = world.ask(AWAY, ONE, get("k"));
     let answer = world.answer(AWAY, ticket);
     assert!(
         matches!(answer, Answer::Reply(Reply::Bulk(value)) if value == "1500"),
-        "others answer"
+        "another replica serves the read"
     );
     world.free();
-    world.until("the others hear that it is ready", |world| heard(world) == Readiness::Ready);
+    world.until("the peers see the node as ready", |world| readiness(world) == Readiness::Ready);
 }

@@ -6,12 +6,12 @@ use kontiki_shard::Configuration;
 use kontiki_types::{GroupId, NodeId, SLOTS};
 
 /// Returns a configuration in which `groups` own equal, consecutive shares of the slots, except for
-/// the overrides in `given`. Every group is placed on `nodes`.
+/// the overrides in `overrides`. Every group is placed on `nodes`.
 pub fn configuration(
     epoch: u64,
     groups: &[GroupId],
     nodes: &[NodeId],
-    given: &[(u16, GroupId)],
+    overrides: &[(u16, GroupId)],
 ) -> Configuration {
     let mut out = vec![2];
     number(&mut out, epoch);
@@ -26,10 +26,10 @@ pub fn configuration(
     let share = usize::from(SLOTS).div_ceil(groups.len());
     let mut owners: Vec<GroupId> =
         (0..usize::from(SLOTS)).map(|slot| groups[slot / share]).collect();
-    for &(slot, group) in given {
+    for &(slot, group) in overrides {
         owners[usize::from(slot)] = group;
     }
-    let runs: Vec<_> = owners.chunk_by(|one, next| one == next).collect();
+    let runs: Vec<_> = owners.chunk_by(|owner, next| owner == next).collect();
     number(&mut out, runs.len() as u64);
     for run in runs {
         number(&mut out, run.len() as u64);
@@ -50,6 +50,6 @@ fn number(out: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Returns a routing table's epoch as an integer.
-pub fn epoch(atlas: &RoutingTable) -> u64 {
-    atlas.epoch().0
+pub fn epoch(table: &RoutingTable) -> u64 {
+    table.epoch().0
 }

@@ -15,28 +15,28 @@ fn world() -> World {
 }
 
 #[test]
-fn a_node_that_is_about_to_stop_hands_over_what_it_leads_and_gets_nothing_back() {
+fn stopping_node_transfers_leaderships() {
     let mut world = world();
     let stopping = world.leader(1).expect("a leader");
     // Let the nodes discover each other.
     world.run(1500);
     world.core(stopping).retire();
-    let before = world.now;
-    world.until("nothing is led there", |world| world.core(stopping).has_retired());
-    let took = world.now.since(before).as_millis();
-    assert!(took < 50, "{took} ms, as long as an election");
+    let start = world.now;
+    world.until("the node has drained", |world| world.core(stopping).has_retired());
+    let elapsed = world.now.since(start).as_millis();
+    assert!(elapsed < 50, "{elapsed} ms, as long as an election");
     world.until_led(&GROUPS);
     assert!(GROUPS.iter().all(|group| world.leader(*group) != Some(stopping)));
     for other in (1..=3).filter(|node| *node != stopping) {
-        let said = world.core(other).nodes();
-        let info = said.iter().find(|(info, _)| info.id == NodeId(stopping));
+        let nodes = world.core(other).nodes();
+        let info = nodes.iter().find(|(info, _)| info.id == NodeId(stopping));
         let readiness = info.map(|(info, _)| info.readiness);
-        assert_eq!(readiness, Some(Readiness::Stopping), "node {other} has not heard of it");
+        assert_eq!(readiness, Some(Readiness::Stopping), "node {other} has missed the shutdown");
     }
 }
 
 #[test]
-fn what_no_other_node_can_lead_is_kept() {
+fn drain_completes_without_candidates() {
     let mut world = world();
     let stopping = world.leader(1).expect("a leader");
     world.run(1500);

@@ -16,12 +16,12 @@ fn write(world: &mut World, number: u64) -> String {
 }
 
 #[test]
-fn every_node_hears_each_event_once_also_while_leaders_change() {
+fn each_event_is_delivered_once_across_leader_change() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
     world.until_led(&[1]);
-    let flags = EventFlags::parse("K$").expect("letters");
+    let flags = EventFlags::parse("K$").expect("valid flags");
     world.core(4).set_events(flags);
-    world.until("everybody knows the setting", |world| {
+    world.until("all nodes have the setting", |world| {
         world.nodes.values().all(|node| node.events == flags)
     });
     let mut written: Vec<String> = (1..20).map(|number| write(&mut world, number)).collect();

@@ -59,14 +59,15 @@ impl Pair {
         }
         let mut effects = Vec::new();
         self.receiver.flush(&mut effects);
-        self.delivered += effects.iter().filter(|one| matches!(one, Effect::Publish(_))).count();
-        self.gaps += effects.iter().filter(|one| matches!(one, Effect::Missed)).count();
+        self.delivered +=
+            effects.iter().filter(|effect| matches!(effect, Effect::Publish(_))).count();
+        self.gaps += effects.iter().filter(|effect| matches!(effect, Effect::Missed)).count();
         (self.delivered, self.gaps)
     }
 }
 
 #[test]
-fn a_restart_without_loss_is_no_gap_and_early_messages_arrive() {
+fn lossless_restart_is_no_gap() {
     let mut pair = Pair::new();
     pair.restart_sender(2, true);
     pair.publish();
@@ -76,7 +77,7 @@ fn a_restart_without_loss_is_no_gap_and_early_messages_arrive() {
 }
 
 #[test]
-fn a_message_that_died_with_its_node_is_a_gap() {
+fn message_lost_in_crash_is_a_gap() {
     let mut pair = Pair::new();
     pair.publish();
     pair.restart_sender(2, true);
@@ -84,7 +85,7 @@ fn a_message_that_died_with_its_node_is_a_gap() {
 }
 
 #[test]
-fn unknown_counts_or_an_unseen_boot_are_a_gap() {
+fn unknown_counts_or_skipped_boot_are_a_gap() {
     for (number, keeps_counts) in [(2, false), (3, true)] {
         let mut pair = Pair::new();
         pair.restart_sender(number, keeps_counts);

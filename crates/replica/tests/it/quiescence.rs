@@ -32,7 +32,7 @@ impl StableStorage<Bytes> for Sink {
 
 fn receipts(group: GroupId, batch: WriteBatch<Bytes>) -> Vec<(GroupId, Receipt)> {
     let (mut batches, mut receipts) = (vec![(group, batch)], Vec::new());
-    persist(&mut Sink, &mut batches, &mut receipts).expect("a sink takes everything");
+    persist(&mut Sink, &mut batches, &mut receipts).expect("the sink never fails");
     receipts
 }
 
@@ -82,16 +82,16 @@ impl World {
                     next_due: None,
                     seed: u64::from(group) << 8 | node,
                 })
-                .expect("sound");
+                .expect("valid state");
             }
             world.cores.push(Some(core));
         }
         world
     }
 
-    fn act(&mut self, at: usize) {
+    fn act(&mut self, index: usize) {
         self.turns += 1;
-        let Some(core) = self.cores[at].as_mut() else { return };
+        let Some(core) = self.cores[index].as_mut() else { return };
         core.set_time(self.now, LogTime(self.now.0 / 1_000));
         core.tick();
         loop {
@@ -118,7 +118,7 @@ impl World {
         }
         for (to, frame) in core.take_frames() {
             self.frames += 1;
-            self.net.push_back((NodeId(at as u64 + 1), to, frame));
+            self.net.push_back((NodeId(index as u64 + 1), to, frame));
         }
     }
 
@@ -129,14 +129,16 @@ impl World {
                 // Frames that arrive at a node together are handled in one iteration.
                 let mut reached = [false; NODES as usize];
                 for (from, to, frame) in std::mem::take(&mut self.net) {
-                    let at = to.0 as usize - 1;
-                    if let Some(core) = self.cores[at].as_mut() {
+                    let index = to.0 as usize - 1;
+                    if let Some(core) = self.cores[index].as_mut() {
                         core.set_time(self.now, LogTime(self.now.0 / 1_000));
                         core.receive(from, frame).expect("well-formed");
-                        reached[at] = true;
+                        reached[index] = true;
                     }
                 }
-                (0..reached.len()).filter(|&at| reached[at]).for_each(|at| self.act(at));
+                (0..reached.len())
+                    .filter(|&index| reached[index])
+                    .for_each(|index| self.act(index));
             }
             let running = self.cores.iter().flatten();
             let next = running.map(Core::next_deadline).min().unwrap_or(Instant::MAX);
@@ -144,9 +146,9 @@ impl World {
                 break;
             }
             self.now = self.now.max(next);
-            for at in 0..self.cores.len() {
-                if self.cores[at].as_ref().is_some_and(|core| core.next_deadline() <= self.now) {
-                    self.act(at);
+            for index in 0..self.cores.len() {
+                if self.cores[index].as_ref().is_some_and(|core| core.next_deadline() <= self.now) {
+                    self.act(index);
                 }
             }
         }
@@ -154,7 +156,7 @@ impl World {
     }
 
     fn led_by(&self, node: u64) -> usize {
-        let core = self.cores.iter().flatten().next().expect("one runs");
+        let core = self.cores.iter().flatten().next().expect("a running node");
         let is_led = |group: &u32| core.leader(GroupId(*group)) == Some(member(node));
         (1..=GROUPS).filter(is_led).count()
     }
@@ -165,7 +167,7 @@ impl World {
 }
 
 #[test]
-fn idle_groups_cost_a_few_frames_a_second_whatever_their_number() {
+fn idle_groups_cost_only_keepalives() {
     let mut world = World::new();
     world.run(Duration::from_secs(3));
     assert_eq!(world.resting(), [GROUPS as usize; 3]);
@@ -182,7 +184,7 @@ fn idle_groups_cost_a_few_frames_a_second_whatever_their_number() {
 }
 
 #[test]
-fn groups_at_rest_are_led_again_soon_after_their_leaders_node_has_died() {
+fn quiescent_groups_fail_over() {
     let mut world = World::new();
     world.run(Duration::from_secs(3));
     let orphans = world.led_by(1);
@@ -198,16 +200,16 @@ fn groups_at_rest_are_led_again_soon_after_their_leaders_node_has_died() {
 }
 
 #[test]
-fn after_a_silence_of_all_every_group_is_led_and_rests_again() {
+fn groups_requiesce_after_total_outage() {
     let mut world = World::new();
     world.run(Duration::from_secs(3));
     // Drop all frames for 400 ms.
     for _ in 0..80 {
         world.now = world.now + Duration::from_millis(5);
-        (0..3).for_each(|at| world.act(at));
+        (0..3).for_each(|index| world.act(index));
         world.net.clear();
     }
-    assert!(world.resting().iter().all(|&resting| resting < GROUPS as usize), "nobody noticed");
+    assert!(world.resting().iter().all(|&count| count < GROUPS as usize), "no group woke up");
     world.run(Duration::from_secs(3));
     assert_eq!(world.resting(), [GROUPS as usize; 3]);
     assert_eq!(world.led_by(1) + world.led_by(2) + world.led_by(3), GROUPS as usize);
@@ -216,24 +218,24 @@ fn after_a_silence_of_all_every_group_is_led_and_rests_again() {
 /// Without writes, the leader never waits for an acknowledgement, so only node liveness can reveal
 /// the partition.
 #[test]
-fn a_leader_at_rest_that_is_cut_off_resigns_within_three_seconds() {
+fn partitioned_quiescent_leader_steps_down() {
     let mut world = World::new();
     world.run(Duration::from_secs(3));
     let led = world.led_by(1);
     assert!(led > 0, "node 1 leads nothing");
-    let core = |world: &World| world.cores[0].as_ref().expect("it runs").atlas();
-    assert_eq!(core(&world).unserved(), None);
+    let table = |world: &World| world.cores[0].as_ref().expect("a running node").atlas();
+    assert_eq!(table(&world).unserved(), None);
     // Two of three nodes are still a majority.
-    let gone = world.cores[1].take();
+    let second = world.cores[1].take();
     world.run(Duration::from_secs(5));
     assert!(world.led_by(1) >= led);
-    assert_eq!(core(&world).unserved(), None);
-    let other = world.cores[2].take();
+    assert_eq!(table(&world).unserved(), None);
+    let third = world.cores[2].take();
     world.run(Duration::from_secs(3));
     assert_eq!(world.led_by(1), 0);
-    assert!(core(&world).unserved().is_some(), "nobody serves");
-    (world.cores[1], world.cores[2]) = (gone, other);
+    assert!(table(&world).unserved().is_some(), "slots are unserved");
+    (world.cores[1], world.cores[2]) = (second, third);
     world.run(Duration::from_secs(3));
     assert_eq!((1..=3).map(|node| world.led_by(node)).sum::<usize>(), GROUPS as usize);
-    assert_eq!(core(&world).unserved(), None);
+    assert_eq!(table(&world).unserved(), None);
 }

@@ -11,7 +11,7 @@ use crate::world::{World, client, get, session, set};
 const ONE: Target = Target::Group(GroupId(1));
 
 #[test]
-fn a_write_behind_refused_ones_goes_on_without_them() {
+fn write_skips_rejected_predecessors() {
     let mut world = World::new(3, &[(1, &[1, 2, 3])]);
     world.until_led(&[1]);
     let leader = world.leader(1).expect("a leader");
@@ -25,27 +25,27 @@ fn a_write_behind_refused_ones_goes_on_without_them() {
         let ticket = world.ask(node, ONE, Ask::Write(reset));
         assert!(matches!(world.answer(node, ticket), Answer::Reply(Reply::Ok)));
 
-        let ask = append(1, &world);
-        let ticket = world.ask(node, ONE, ask);
+        let request = append(1, &world);
+        let ticket = world.ask(node, ONE, request);
         assert!(matches!(world.answer(node, ticket), Answer::Reply(_)));
         world.core(leader).set_storage_full(true);
         for seq in 2..4 {
-            let ask = append(seq, &world);
-            let ticket = world.ask(node, ONE, ask);
+            let request = append(seq, &world);
+            let ticket = world.ask(node, ONE, request);
             let answer = world.answer(node, ticket);
             assert!(matches!(answer, Answer::Failed(Failure::StorageFull)), "{answer:?}");
         }
         world.core(leader).set_storage_full(false);
-        let begun = world.now;
+        let start = world.now;
         let tickets = [4, 5].map(|seq| {
-            let ask = append(seq, &world);
-            world.ask(node, ONE, ask)
+            let request = append(seq, &world);
+            world.ask(node, ONE, request)
         });
         for ticket in tickets {
             let answer = world.answer(node, ticket);
             assert!(matches!(answer, Answer::Reply(Reply::Integer(_))), "{answer:?}");
         }
-        assert!(world.now.since(begun).as_millis() < 100, "{:?}", world.now.since(begun));
+        assert!(world.now.since(start).as_millis() < 100, "{:?}", world.now.since(start));
         let ticket = world.ask(node, ONE, get("k"));
         let answer = world.answer(node, ticket);
         assert!(

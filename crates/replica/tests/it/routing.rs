@@ -45,11 +45,11 @@ fn bulk(text: &str) -> Reply {
 fn any_node_serves_any_slot() {
     let mut world = World::new(6, GROUPS);
     world.until_led(&[0, 1, 2]);
-    let (one, two) = (keys(false).next().unwrap(), keys(true).next().unwrap());
+    let (low_key, high_key) = (keys(false).next().unwrap(), keys(true).next().unwrap());
     for node in 1..=6 {
-        for (at, key) in [&one, &two].into_iter().enumerate() {
+        for (index, key) in [&low_key, &high_key].into_iter().enumerate() {
             let value = format!("{node}");
-            let write = set(client(node), at as u64 + 1, key, &value, &world);
+            let write = set(client(node), index as u64 + 1, key, &value, &world);
             let ticket = world.ask(node, home(key), Ask::Write(write));
             assert_eq!(reply(world.answer(node, ticket)), Reply::Ok);
             let reader = node % 6 + 1;
@@ -60,7 +60,7 @@ fn any_node_serves_any_slot() {
 }
 
 #[test]
-fn reads_are_told_of_ahead_while_they_are_slow() {
+fn slow_reads_are_prefetched() {
     let mut world = World::new(3, &[(1, &[1, 2, 3])]);
     world.until_led(&[1]);
     for node in 1..=3 {
@@ -69,8 +69,8 @@ fn reads_are_told_of_ahead_while_they_are_slow() {
         assert_eq!(world.node(node).expected, []);
         world.core(node).set_reads_slow(true);
         let ticket = world.ask(node, home("k"), get("k"));
-        world.until("a read that is told of", |world| !world.node(node).expected.is_empty());
-        assert!(world.take_answer(node, ticket).is_none(), "it was told of too late");
+        world.until("a prefetch", |world| !world.node(node).expected.is_empty());
+        assert!(world.take_answer(node, ticket).is_none(), "the prefetch came after the answer");
         assert_eq!(world.node(node).expected, [Read::from(Get { key: Bytes::from_static(b"k") })]);
         assert_eq!(reply(world.answer(node, ticket)), Reply::Nil);
     }
@@ -86,9 +86,9 @@ fn nodes_with_slow_reads() -> (World, String, u64, u64) {
     (1..=3).for_each(|node| world.core(node).set_reads_slow(true));
     let leaders = [1, 2, 3].map(|group| world.leader(group).expect("a leader"));
     let leader = leaders[0];
-    let other = leaders.into_iter().find(|node| *node != leader).expect("another one");
-    let is_its = |key: &String| owner(&world, 1, key) == Some(GroupId(1));
-    let key = keys(false).find(is_its).expect("a key of any group");
+    let other = leaders.into_iter().find(|node| *node != leader).expect("another leader");
+    let is_in_group_1 = |key: &String| owner(&world, 1, key) == Some(GroupId(1));
+    let key = keys(false).find(is_in_group_1).expect("a key of any group");
     (world, key, leader, other)
 }
 
@@ -99,7 +99,7 @@ fn readers(world: &mut World) -> Vec<u64> {
 }
 
 #[test]
-fn reads_that_wait_for_a_disk_are_left_to_the_leader_by_nodes_that_lead() {
+fn leading_nodes_forward_slow_reads() {
     let (mut world, key, leader, other) = nodes_with_slow_reads();
     for node in 1..=3 {
         let leads = (1..=3).any(|group| world.leader(group) == Some(node));
@@ -120,16 +120,16 @@ fn reads_that_wait_for_a_disk_are_left_to_the_leader_by_nodes_that_lead() {
 
 /// Only the leader knows how long a group has been idle; a replica that has just started does not.
 #[test]
-fn the_time_left_of_a_key_is_told_by_the_leader() {
+fn ttl_is_served_by_leader() {
     let (mut world, key, leader, _) = nodes_with_slow_reads();
     let bytes = Bytes::from(key.clone());
-    let ask = Ask::Write(set(client(1), 1, &key, "v", &world));
-    let ticket = world.ask(leader, home(&key), ask);
+    let request = Ask::Write(set(client(1), 1, &key, "v", &world));
+    let ticket = world.ask(leader, home(&key), request);
     assert_eq!(reply(world.answer(leader, ticket)), Reply::Ok);
     let (deadline, condition) = (Deadline::In(100_000), ExpireCondition::default());
     let expire = Expire { key: bytes.clone(), deadline, condition }.into();
-    let ask = Ask::Write(session(client(1), 2, None, &key, &expire, &world));
-    let ticket = world.ask(leader, home(&key), ask);
+    let request = Ask::Write(session(client(1), 2, None, &key, &expire, &world));
+    let ticket = world.ask(leader, home(&key), request);
     assert_eq!(reply(world.answer(leader, ticket)), Reply::Integer(1));
     for idle in 1..=4 {
         world.run(10_000);
@@ -137,17 +137,20 @@ fn the_time_left_of_a_key_is_told_by_the_leader() {
         for node in 1..=3 {
             let ttl = Ttl { key: bytes.clone(), unit: TimeUnit::Milliseconds, absolute: false };
             let ticket = world.ask(node, home(&key), Ask::Read(ttl.into()));
-            let left = reply(world.answer(node, ticket));
-            let Reply::Integer(left) = left else { panic!("{left:?}") };
+            let remaining = reply(world.answer(node, ticket));
+            let Reply::Integer(remaining) = remaining else { panic!("{remaining:?}") };
             let expected = 100_000 - idle * 10_000;
-            assert!((expected - 500..=expected).contains(&left), "node {node}, {idle}: {left}");
+            assert!(
+                (expected - 500..=expected).contains(&remaining),
+                "node {node}, {idle}: {remaining}"
+            );
             assert_eq!(readers(&mut world), [leader], "asked {node}");
         }
     }
 }
 
 #[test]
-fn after_a_large_answer_nodes_read_for_themselves_for_a_while() {
+fn large_reply_keeps_reads_local() {
     let (mut world, key, leader, other) = nodes_with_slow_reads();
     let value = "x".repeat(5 << 20);
     let write = set(client(1), 1, &key, &value, &world);
@@ -171,22 +174,22 @@ fn after_a_large_answer_nodes_read_for_themselves_for_a_while() {
 }
 
 #[test]
-fn reads_that_were_left_to_a_leader_that_dies_go_on_with_the_next() {
+fn forwarded_reads_follow_failover() {
     let (mut world, key, leader, other) = nodes_with_slow_reads();
     world.cut.insert(NodeId(leader));
-    let begun = world.now;
+    let start = world.now;
     let tickets: Vec<u64> = (0..9).map(|_| world.ask(other, home(&key), get(&key))).collect();
     for ticket in tickets {
         assert_eq!(reply(world.answer(other, ticket)), Reply::Nil);
     }
     let next = world.leader(1).expect("a leader");
     assert_ne!(next, leader);
-    let took = world.now.since(begun).as_millis();
-    assert!(took < 400, "{took} ms: as long as a request that nobody gives back");
+    let elapsed = world.now.since(start).as_millis();
+    assert!(elapsed < 400, "{elapsed} ms: the reads waited for the resend timeout");
 }
 
 #[test]
-fn a_node_without_a_replica_serves_a_store_of_one_group() {
+fn node_without_replica_serves_single_group() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
     world.until_led(&[1]);
     let write = set(client(4), 1, "k", "v", &world);
@@ -197,7 +200,7 @@ fn a_node_without_a_replica_serves_a_store_of_one_group() {
 }
 
 #[test]
-fn a_replica_that_has_no_state_yet_has_others_answer() {
+fn empty_replica_forwards_requests() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
     world.until_led(&[1]);
     let early = world.ask(4, home("k"), get("k"));
@@ -221,7 +224,7 @@ fn a_replica_that_has_no_state_yet_has_others_answer() {
 }
 
 #[test]
-fn a_group_that_nobody_has_heard_of_is_not_looked_for() {
+fn unknown_group_fails_immediately() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
     world.until_led(&[1]);
     let ticket = world.ask(4, Target::Group(CONTROLLER), get("k"));
@@ -231,7 +234,7 @@ fn a_group_that_nobody_has_heard_of_is_not_looked_for() {
 }
 
 #[test]
-fn a_reply_that_is_too_large_to_be_passed_on_is_refused_and_said_so() {
+fn oversized_forwarded_reply_fails() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
     world.until_led(&[1]);
     let value = "x".repeat(5 << 20);
@@ -248,7 +251,7 @@ fn a_reply_that_is_too_large_to_be_passed_on_is_refused_and_said_so() {
 }
 
 #[test]
-fn giving_up_is_unknown_only_for_a_write_that_may_be_in_a_log() {
+fn timeout_is_unknown_only_for_sent_writes() {
     let mut world = World::new(4, &[(1, &[1, 2, 3])]);
     world.until_led(&[1]);
     world.run(1000);
@@ -264,7 +267,7 @@ fn giving_up_is_unknown_only_for_a_write_that_may_be_in_a_log() {
 }
 
 #[test]
-fn the_leader_of_a_group_elsewhere_may_die_while_requests_are_under_way() {
+fn forwarded_writes_survive_failover() {
     let mut world = World::new(6, GROUPS);
     world.until_led(&[0, 1, 2]);
     world.run(1000);
@@ -301,13 +304,13 @@ fn plan(world: &mut World, seq: &mut u64, slots: SlotSet, to: GroupId) {
         let call = tell(&Call::Decide { op: Op::Plan { at: None, parts } });
         let write = session(client(999), *seq, None, "", &call, world);
         let ticket = world.ask(6, Target::Group(CONTROLLER), Ask::Write(write));
-        match told(&reply(world.answer(6, ticket))).expect("the controller's word") {
+        match told(&reply(world.answer(6, ticket))).expect("a controller reply") {
             Told::Decided { reply: Decision::Planned { .. }, .. } => return,
             Told::Decided { reply: Decision::Refused { .. }, .. } => world.run(20),
             other => panic!("{other:?}"),
         }
     }
-    panic!("the slots come to no end of their move");
+    panic!("the previous migration does not finish");
 }
 
 fn owner(world: &World, node: u64, key: &str) -> Option<GroupId> {
@@ -323,17 +326,17 @@ struct Appender {
 }
 
 /// Runs writes and reads on all nodes while slots migrate to the other group and back.
-fn moves_under_load(loses: u64, doubles: u64) -> World {
+fn moves_under_load(loss_interval: u64, duplicate_interval: u64) -> World {
     let mut world = World::new(6, GROUPS);
     world.until_led(&[0, 1, 2]);
-    (world.loses, world.doubles) = (loses, doubles);
+    (world.loses, world.doubles) = (loss_interval, duplicate_interval);
     let mut clients: Vec<Appender> = keys(false)
         .take(8)
         .zip((1..=6).cycle())
         .map(|(key, node)| Appender { key, next: 1, node, open: Vec::new() })
         .collect();
     let everything: SlotSet = (0..8192).filter_map(Slot::new).collect();
-    let (mut plans, mut readings) = (0, Vec::<(u64, u64, usize)>::new());
+    let (mut plans, mut reads) = (0, Vec::<(u64, u64, usize)>::new());
     let mut seen: BTreeMap<usize, usize> = BTreeMap::new();
     for round in 0..2u32 {
         let to = GroupId(2 - round % 2);
@@ -345,9 +348,9 @@ fn moves_under_load(loses: u64, doubles: u64) -> World {
             || clients.iter().any(|appender| appender.next <= 10 * (u64::from(round) + 1))
         {
             turns += 1;
-            assert!(turns < 400, "the move, or a client's writes, come to no end");
+            assert!(turns < 400, "the migration or the writes do not finish");
             world.run(20);
-            for (at, appender) in clients.iter_mut().enumerate() {
+            for (index, appender) in clients.iter_mut().enumerate() {
                 let node = appender.node;
                 appender.open.retain(|&(ticket, number)| {
                     let Some(answer) = world.take_answer(node, ticket) else { return true };
@@ -362,9 +365,9 @@ fn moves_under_load(loses: u64, doubles: u64) -> World {
                         let after = (number > appender.next).then_some(appender.next);
                         let value = format!("{number:04} ").into();
                         let append = Append { key: appender.key.clone().into(), value }.into();
-                        let number_of = client(100 + at as u64);
+                        let client_id = client(100 + index as u64);
                         let write =
-                            session(number_of, number, after, &appender.key, &append, &world);
+                            session(client_id, number, after, &appender.key, &append, &world);
                         let ticket = world.ask(node, home(&appender.key), Ask::Write(write));
                         appender.open.push((ticket, number));
                     }
@@ -372,21 +375,21 @@ fn moves_under_load(loses: u64, doubles: u64) -> World {
                 }
             }
             // Reads must be monotonic.
-            let at = turns % clients.len();
-            if readings.iter().all(|(_, _, other)| *other != at) {
+            let index = turns % clients.len();
+            if reads.iter().all(|(_, _, other)| *other != index) {
                 let node = turns as u64 % 6 + 1;
-                let ticket = world.ask(node, home(&clients[at].key), get(&clients[at].key));
-                readings.push((node, ticket, at));
+                let ticket = world.ask(node, home(&clients[index].key), get(&clients[index].key));
+                reads.push((node, ticket, index));
             }
-            readings.retain(|&(node, ticket, at)| {
+            reads.retain(|&(node, ticket, index)| {
                 let Some(answer) = world.take_answer(node, ticket) else { return true };
                 let length = match reply(answer) {
                     Reply::Bulk(value) => value.len(),
                     Reply::Nil => 0,
                     other => panic!("{other:?}"),
                 };
-                let before = seen.entry(at).or_default();
-                assert!(*before <= length, "{} went back", clients[at].key);
+                let before = seen.entry(index).or_default();
+                assert!(*before <= length, "non-monotonic read of {}", clients[index].key);
                 *before = length;
                 false
             });
@@ -405,17 +408,17 @@ fn moves_under_load(loses: u64, doubles: u64) -> World {
 }
 
 #[test]
-fn each_write_takes_effect_once_and_in_order_while_its_slot_moves_there_and_back() {
+fn exactly_once_in_order_across_migrations() {
     moves_under_load(0, 0);
 }
 
 #[test]
-fn each_write_takes_effect_once_and_in_order_although_frames_are_lost_or_doubled() {
+fn exactly_once_in_order_with_lossy_network() {
     moves_under_load(23, 7);
 }
 
 #[test]
-fn waiting_for_a_slot_costs_little_and_ends_when_it_is_served() {
+fn parked_requests_probe_cheaply() {
     const CLIENTS: u64 = 500;
     let mut world = World::new(6, GROUPS);
     world.until_led(&[0, 1, 2]);
@@ -436,25 +439,25 @@ fn waiting_for_a_slot_costs_little_and_ends_when_it_is_served() {
     let entries = |world: &World| world.applied[&(NodeId(4), GroupId(2))];
     let before = entries(&world);
     world.run(2000);
-    let tried = entries(&world) - before;
-    assert!((10..100).contains(&tried), "{tried} entries");
+    let new_entries = entries(&world) - before;
+    assert!((10..100).contains(&new_entries), "{new_entries} entries");
     assert_eq!(world.core(6).routed_requests() as u64, CLIENTS);
     // A read is preferred as the probe.
     let read = world.ask(6, home(&key), get(&key));
     world.run(100);
     let before = entries(&world);
     world.run(1000);
-    let tried = entries(&world) - before;
-    assert!(tried < 3, "{tried} entries");
+    let new_entries = entries(&world) - before;
+    assert!(new_entries < 3, "{new_entries} entries");
     let right = configuration(101, &groups, &nodes, &[]);
     world.core(6).set_configuration(Arc::new(right));
-    let begun = world.now;
+    let start = world.now;
     for ticket in tickets {
         assert!(matches!(reply(world.answer(6, ticket)), Reply::Integer(_)));
     }
     reply(world.answer(6, read));
-    let took = world.now.since(begun).as_millis();
-    assert!(took < 50, "{took} ms");
+    let elapsed = world.now.since(start).as_millis();
+    assert!(elapsed < 50, "{elapsed} ms");
     assert_eq!(world.core(6).routed_requests(), 0);
     let ticket = world.ask(1, home(&key), get(&key));
     assert_eq!(reply(world.answer(1, ticket)), bulk(&CLIENTS.to_string()));
@@ -463,7 +466,7 @@ fn waiting_for_a_slot_costs_little_and_ends_when_it_is_served() {
 /// Requests for a frozen slot wait instead of failing, since Jedis, Lettuce and node-redis pass
 /// `TRYAGAIN` on to the application.
 #[test]
-fn who_waits_for_a_slot_that_stands_still_is_served_within_the_timeout() {
+fn parked_writes_resume_in_order() {
     let mut world = World::new(6, GROUPS);
     world.until_led(&[0, 1, 2]);
     let key = keys(false).next().unwrap();
@@ -477,8 +480,9 @@ fn who_waits_for_a_slot_that_stands_still_is_served_within_the_timeout() {
     let write = |number: u64, after: Option<u64>, seq: u64, world: &World| {
         Ask::Write(session(client(number), seq, after, &key, &add, world))
     };
-    let asks = [write(1, None, 1, &world), write(1, Some(1), 2, &world), write(2, None, 1, &world)];
-    let tickets = asks.map(|ask| world.ask(6, home(&key), ask));
+    let requests =
+        [write(1, None, 1, &world), write(1, Some(1), 2, &world), write(2, None, 1, &world)];
+    let tickets = requests.map(|request| world.ask(6, home(&key), request));
     world.run(4_000);
     assert!(tickets.iter().all(|ticket| world.take_answer(6, *ticket).is_none()));
     let right = configuration(101, &groups, &nodes, &[]);

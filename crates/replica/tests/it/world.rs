@@ -18,7 +18,7 @@ use kontiki_replica::{
     Answer, Ask, Caller, Core, Effect, GroupConfig, Migrator, MigratorLimits, MigratorOutput,
     NodeInfo, Opened, Readiness, SessionWrite, Target,
 };
-use kontiki_shard::{Answer as Emitted, Limits, Query};
+use kontiki_shard::{Answer as ShardAnswer, Limits, Query};
 use kontiki_types::{
     ClientId, ClusterVersion, GroupId, Incarnation, Index, Instant, LogId, LogTime, Member, NodeId,
     ReplicaId, Seq, Slot,
@@ -66,11 +66,11 @@ pub fn sharded(groups: &[(u32, &[u64])], group: GroupId) -> Option<Beginning> {
     let data: Vec<_> = groups.iter().filter(|(id, _)| *id != 0).collect();
     if group == CONTROLLER {
         let nodes = |members: &[u64]| members.iter().map(|&node| NodeId(node)).collect();
-        let founders = data.iter().map(|(id, members)| (GroupId(*id), nodes(members)));
-        return Some(Beginning::FoundingController(founders.collect()));
+        let initial_groups = data.iter().map(|(id, members)| (GroupId(*id), nodes(members)));
+        return Some(Beginning::FoundingController(initial_groups.collect()));
     }
-    let at = data.iter().position(|(id, _)| *id == group.0)?;
-    Some(Beginning::FoundingGroup { group, at, of: data.len() })
+    let position = data.iter().position(|(id, _)| *id == group.0)?;
+    Some(Beginning::FoundingGroup { group, at: position, of: data.len() })
 }
 
 pub struct World {
@@ -130,27 +130,28 @@ impl World {
                 let group = GroupId(*group);
                 let voters: Vec<_> = members.iter().map(|&node| member(NodeId(node))).collect();
                 let membership = Arc::new(Membership::new(voters, Vec::new()));
-                let beginning = sharded(groups, group);
-                let (begins, store) = match beginning {
-                    Some(beginning) => {
-                        let steward = beginning.steward();
-                        let store = Machine::found(MemStore::new(), BEGINS_AFTER, &*steward);
+                let initial = sharded(groups, group);
+                let (base_id, store) = match initial {
+                    Some(initial) => {
+                        let ownership = initial.steward();
+                        let store = Machine::found(MemStore::new(), BEGINS_AFTER, &*ownership);
                         (BEGINS_AFTER, store.expect("an empty store"))
                     }
                     None => (LogId::ZERO, MemStore::new()),
                 };
                 let machine = Machine::open(store).expect("a sound store");
-                let machine = machine.with_stewards(Box::new(OwnershipBuilder)).expect("sound");
-                let base = Base { id: begins, membership, membership_id: begins };
+                let machine =
+                    machine.with_stewards(Box::new(OwnershipBuilder)).expect("valid state");
+                let base = Base { id: base_id, membership, membership_id: base_id };
                 core.open(Opened {
                     group,
                     raft: Config::new(member(id)),
                     recovered: Recovered {
                         base: Some(base),
-                        applied: begins.index,
+                        applied: base_id.index,
                         ..Recovered::default()
                     },
-                    applied: begins,
+                    applied: base_id,
                     level: ClusterVersion::FIRST,
                     log_time: LogTime(0),
                     next_due: None,
@@ -162,9 +163,9 @@ impl World {
             let session =
                 ClientId { incarnation: me(id).incarnation, boot: 1, connection: u64::MAX };
             let step = Limits { chunk_bytes: 2048, freeze_bytes: 4096 };
-            let mut mover =
+            let mut migrator =
                 Migrator::new(session, MigratorLimits { step, ..MigratorLimits::default() });
-            mover.set_hears_controller(machines.contains_key(&CONTROLLER));
+            migrator.set_hears_controller(machines.contains_key(&CONTROLLER));
             let (answers, stewarded, next_ticket) = (BTreeMap::new(), BTreeMap::new(), 1);
             let node = Node {
                 core,
@@ -174,7 +175,7 @@ impl World {
                 events: EventFlags::NONE,
                 heard: Vec::new(),
                 missed: 0,
-                mover,
+                mover: migrator,
                 stewarded,
                 next_ticket,
             };
@@ -218,19 +219,19 @@ impl World {
         self.run_until(end, |_| false);
     }
 
-    /// Advances time until `enough` holds. Panics after ten seconds.
-    pub fn until(&mut self, what: &str, enough: impl FnMut(&mut Self) -> bool) {
+    /// Advances time until `condition` holds. Panics after ten seconds.
+    pub fn until(&mut self, description: &str, condition: impl FnMut(&mut Self) -> bool) {
         let end = self.now + Duration::from_secs(10);
-        assert!(self.run_until(end, enough), "{what}: not within ten seconds");
+        assert!(self.run_until(end, condition), "{description}: not within ten seconds");
     }
 
-    fn run_until(&mut self, end: Instant, mut enough: impl FnMut(&mut Self) -> bool) -> bool {
+    fn run_until(&mut self, end: Instant, mut condition: impl FnMut(&mut Self) -> bool) -> bool {
         loop {
             let ids: Vec<NodeId> = self.nodes.keys().copied().collect();
             for &id in &ids {
                 self.act(id);
             }
-            if enough(self) {
+            if condition(self) {
                 return true;
             }
             let arrival = self.on_the_way.iter().map(|(at, ..)| *at).min();
@@ -269,14 +270,14 @@ impl World {
             let mut effects = Vec::new();
             node.core.flush(&mut effects);
             let frames = node.core.take_frames();
-            let is_over = effects.is_empty();
+            let is_idle = effects.is_empty();
             for (to, frame) in frames {
                 self.send(id, to, frame);
             }
             for effect in effects {
                 self.carry_out(id, effect);
             }
-            if !self.let_move(id) && is_over {
+            if !self.let_move(id) && is_idle {
                 return;
             }
         }
@@ -288,17 +289,18 @@ impl World {
         let node = self.nodes.get_mut(&id).expect("a node");
         node.mover.set_time(now, wall);
         let outputs = node.mover.poll();
-        let has_acted = !outputs.is_empty();
+        let has_output = !outputs.is_empty();
         for output in outputs {
             match output {
-                MigratorOutput::Ask { ticket, to, ask } => {
+                MigratorOutput::Ask { ticket, to, ask: request } => {
                     let caller = Caller { connection: MOVER, ticket };
-                    node.core.request(Target::Group(to), caller, ask);
+                    node.core.request(Target::Group(to), caller, request);
                 }
-                MigratorOutput::Look { ticket, group, mut look } => {
-                    look.set_clock(node.core.stamp(group));
+                MigratorOutput::Look { ticket, group, look: mut inspection } => {
+                    inspection.set_clock(node.core.stamp(group));
                     let machine = node.machines.get_mut(&group);
-                    let step = machine.and_then(|machine| look.take(machine).expect("sound"));
+                    let step =
+                        machine.and_then(|machine| inspection.take(machine).expect("valid state"));
                     node.mover.looked(ticket, step);
                 }
                 MigratorOutput::Slow { group, slots } => node.core.slow(group, slots),
@@ -306,15 +308,15 @@ impl World {
                 MigratorOutput::Report(_) => {}
             }
         }
-        has_acted
+        has_output
     }
 
     /// Reports a group's ownership changes, and any newer configuration, to the core.
     fn hear_steward(&mut self, id: NodeId, group: GroupId) {
         let node = self.nodes.get_mut(&id).expect("a node");
         let Some(machine) = node.machines.get(&group) else { return };
-        let at = machine.stewarded();
-        if node.stewarded.insert(group, at) == Some(at) {
+        let index = machine.stewarded();
+        if node.stewarded.insert(group, index) == Some(index) {
             return;
         }
         node.core.stewarded(group);
@@ -324,7 +326,7 @@ impl World {
         node.mover.controller_changed();
         let query = ownership::ask(&Query::Configuration { at: None });
         if let Ok(QueryAnswer::Reply(reply)) = machine.query(&query, LogTime(0))
-            && let Ok(Emitted::Configuration { found: Some(found), .. }) =
+            && let Ok(ShardAnswer::Configuration { found: Some(found), .. }) =
                 ownership::answered(&reply)
         {
             node.core.set_configuration(Arc::new(found));
@@ -428,9 +430,9 @@ impl World {
             Effect::BuildSnapshot { group } => node.core.snapshot_built(group, None),
             Effect::Events(flags) => node.events = flags,
             Effect::Publish(message) => {
-                let words = [message.channel, message.payload];
+                let parts = [message.channel, message.payload];
                 node.heard
-                    .push(words.map(|word| String::from_utf8_lossy(&word).into_owned()).join(" "));
+                    .push(parts.map(|part| String::from_utf8_lossy(&part).into_owned()).join(" "));
             }
             Effect::Missed => node.missed += 1,
             _ => {}
@@ -438,13 +440,13 @@ impl World {
     }
 
     /// Submits a client request at `node`, and returns its ticket.
-    pub fn ask(&mut self, node: u64, to: Target, ask: Ask) -> u64 {
+    pub fn ask(&mut self, node: u64, to: Target, request: Ask) -> u64 {
         let (now, wall) = (self.now, self.wall());
         let node = self.node(node);
         let ticket = node.next_ticket;
         node.next_ticket += 1;
         node.core.set_time(now, wall);
-        node.core.request(to, Caller { connection: 1, ticket }, ask);
+        node.core.request(to, Caller { connection: 1, ticket }, request);
         ticket
     }
 
@@ -456,7 +458,7 @@ impl World {
     /// Waits for an answer.
     pub fn answer(&mut self, node: u64, ticket: u64) -> Answer {
         self.until("an answer", |world| world.node(node).answers.contains_key(&ticket));
-        self.node(node).answers.remove(&ticket).expect("it was there")
+        self.node(node).answers.remove(&ticket).expect("the answer has arrived")
     }
 
     /// Waits until each group has a leader that has applied an entry of its term.

@@ -38,8 +38,8 @@ impl Test {
     }
 
     fn found(&mut self, name: &str, counts: &[i64]) -> Vec<(u64, usize)> {
-        let (calls, _) = self.line.found(&key(name), counts, self.now);
-        numbers(calls)
+        let (wakeups, _) = self.line.found(&key(name), counts, self.now);
+        numbers(wakeups)
     }
 
     fn came(&mut self, client: u64) -> Vec<Bytes> {
@@ -47,31 +47,31 @@ impl Test {
     }
 }
 
-fn numbers(calls: Vec<Wakeup>) -> Vec<(u64, usize)> {
-    let number = |call: Wakeup| match call.whom {
-        WakeTarget::Here(number) => (number, call.attempt),
-        WakeTarget::Node(..) => panic!("no other node is here"),
+fn numbers(wakeups: Vec<Wakeup>) -> Vec<(u64, usize)> {
+    let number = |wakeup: Wakeup| match wakeup.whom {
+        WakeTarget::Here(number) => (number, wakeup.attempt),
+        WakeTarget::Node(..) => panic!("all clients are local"),
     };
-    calls.into_iter().map(number).collect()
+    wakeups.into_iter().map(number).collect()
 }
 
 #[test]
-fn as_many_are_called_as_there_are_elements_and_who_waits_longest_first() {
+fn wakes_one_client_per_element_in_fifo_order() {
     let mut test = Test::default();
     for (client, since) in [(1, 30), (2, 10), (3, 20), (4, 40)] {
         assert_eq!(test.wait(client, since, &["LPOP k"]), [key("k")]);
     }
     assert_eq!(test.look("k", &[0]), []);
     assert_eq!(test.look("k", &[2]), [(2, 0), (3, 0)]);
-    assert_eq!(test.look("k", &[2]), [], "they are on their way");
+    assert_eq!(test.look("k", &[2]), [], "both elements are reserved");
     assert_eq!(test.came(2), [key("k")]);
-    assert_eq!(test.look("k", &[1]), [], "the other one is still to come");
+    assert_eq!(test.look("k", &[1]), [], "the element is still reserved");
     assert_eq!(test.came(3), [key("k")]);
     assert_eq!(test.look("k", &[1]), [(1, 0)]);
 }
 
 #[test]
-fn clients_with_different_commands_share_the_elements_in_one_order() {
+fn different_commands_share_one_fifo_order() {
     let mut test = Test::default();
     test.wait(1, 10, &["RPOP k"]);
     test.wait(2, 20, &["LPOP k"]);
@@ -83,25 +83,25 @@ fn clients_with_different_commands_share_the_elements_in_one_order() {
 }
 
 #[test]
-fn a_change_while_a_key_is_looked_at_has_it_looked_at_again() {
+fn change_during_query_triggers_another() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP k"]);
     assert!(test.line.look(&key("k")).is_some());
     assert!(test.line.look(&key("k")).is_none());
-    let (calls, is_changed) = test.line.found(&key("k"), &[0], test.now);
-    assert!(calls.is_empty() && is_changed);
+    let (wakeups, is_changed) = test.line.found(&key("k"), &[0], test.now);
+    assert!(wakeups.is_empty() && is_changed);
     assert_eq!(test.look("k", &[1]), [(1, 0)]);
 }
 
 #[test]
-fn who_was_called_and_does_not_come_is_called_again_and_holds_up_nobody() {
+fn unresponsive_client_loses_reservation() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP a", "LPOP k"]);
     test.wait(2, 20, &["LPOP k"]);
     assert_eq!(test.look("k", &[1]), [(1, 1)]);
-    test.now = test.line.deadline().expect("one was called");
-    let (calls, keys) = test.line.overdue(test.now);
-    assert_eq!((numbers(calls), keys), (vec![(1, 1)], vec![key("k")]));
+    test.now = test.line.deadline().expect("a wake-up is outstanding");
+    let (wakeups, keys) = test.line.overdue(test.now);
+    assert_eq!((numbers(wakeups), keys), (vec![(1, 1)], vec![key("k")]));
     assert_eq!(test.look("k", &[1]), [(2, 0)]);
     // Neither client responds.
     for _ in 0..2 * WAKEUPS_MAX {
@@ -112,7 +112,7 @@ fn who_was_called_and_does_not_come_is_called_again_and_holds_up_nobody() {
 }
 
 #[test]
-fn who_leaves_makes_room_for_the_next() {
+fn removed_client_frees_its_reservation() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP k"]);
     test.wait(2, 20, &["LPOP k"]);
@@ -125,7 +125,7 @@ fn who_leaves_makes_room_for_the_next() {
 }
 
 #[test]
-fn only_who_has_just_come_hears_of_errors() {
+fn only_new_waiters_wake_on_error() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP k"]);
     assert_eq!(test.look("k", &[-1]), []);
@@ -135,7 +135,7 @@ fn only_who_has_just_come_hears_of_errors() {
 }
 
 #[test]
-fn those_whose_key_has_gone_elsewhere_are_told() {
+fn dismiss_returns_all_waiters_of_key() {
     let mut test = Test::default();
     test.wait(1, 10, &["LPOP a", "LPOP b"]);
     test.wait(2, 10, &["LPOP b"]);
@@ -145,7 +145,7 @@ fn those_whose_key_has_gone_elsewhere_are_told() {
 }
 
 #[test]
-fn a_key_that_a_client_names_many_times_is_queried_once() {
+fn repeated_key_is_queried_once() {
     let mut test = Test::default();
     test.wait(1, 0, &["XREAD STREAMS s 1-1", "XREAD STREAMS s 1-2", "XREAD STREAMS s 1-3"]);
     assert_eq!(test.look("s", &[1]), [(1, 0)]);
