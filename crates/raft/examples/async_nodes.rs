@@ -26,8 +26,8 @@ const GROUP: GroupId = GroupId(1);
 /// Returns the member at this position in the address list. Initial members may all use
 /// incarnation 1. A node that restarts with an empty disk needs a new incarnation, and replaces its
 /// old member through a membership change.
-fn member(place: usize) -> Member {
-    Member::new(NodeId(place as u64 + 1), Incarnation(1), ReplicaId(1))
+fn member(index: usize) -> Member {
+    Member::new(NodeId(index as u64 + 1), Incarnation(1), ReplicaId(1))
 }
 
 /// A client's command, and the channel for its reply.
@@ -47,7 +47,7 @@ enum Answer {
 
 /// Runs one node's event loop until its task is aborted.
 async fn run(
-    place: usize,
+    index: usize,
     addresses: Vec<SocketAddr>,
     listener: TcpListener,
     mut requests: mpsc::Receiver<Request>,
@@ -56,22 +56,22 @@ async fn run(
     let now = || Instant(started.elapsed().as_micros() as u64);
 
     let members: Vec<Member> = (0..addresses.len()).map(member).collect();
-    let seed = std::process::id() as u64 ^ (place as u64) << 32; // must differ on every start
-    let config = Config::new(member(place));
+    let seed = std::process::id() as u64 ^ (index as u64) << 32; // must differ on every start
+    let config = Config::new(member(index));
     let mut raft = Raft::found(config, Membership::new(members, []), seed, now())
         .expect("the initial configuration is valid");
 
     let (inbox, mut messages) = mpsc::channel(1024);
     tokio::spawn(accept(listener, inbox));
     let peers: BTreeMap<NodeId, mpsc::Sender<Vec<u8>>> =
-        addresses.iter().enumerate().map(|(at, &to)| (member(at).node, connect(to))).collect();
+        addresses.iter().enumerate().map(|(peer, &to)| (member(peer).node, connect(to))).collect();
     let (disk, mut receipts) = writer(tempfile::tempfile()?);
 
     let mut sum = 0;
     let mut waiting: BTreeMap<Index, (Term, oneshot::Sender<Answer>)> = BTreeMap::new();
     loop {
         // Any call may move the deadline earlier, so query it in every iteration.
-        let rest = raft.next_deadline().since(now()).min(Duration::from_secs(3600));
+        let timeout = raft.next_deadline().since(now()).min(Duration::from_secs(3600));
         tokio::select! {
             Some(message) = messages.recv() => raft.receive(now(), message),
             Some(receipt) = receipts.recv() => match receipt {
@@ -87,7 +87,7 @@ async fn run(
                     Err(_) => drop(answer.send(Answer::NotLeader(raft.leader()))),
                 }
             }
-            () = tokio::time::sleep(rest) => {
+            () = tokio::time::sleep(timeout) => {
                 // Process queued messages before the timers: after a process pause, they may
                 // include the heartbeats that prevent an election.
                 while let Ok(message) = messages.try_recv() {
@@ -111,9 +111,12 @@ async fn run(
                             sum += u64::from(command[0]);
                         }
                         if let Some((term, answer)) = waiting.remove(&entry.id.index) {
-                            let is_its = term == entry.id.term;
-                            let _ =
-                                answer.send(if is_its { Answer::Sum(sum) } else { Answer::Lost });
+                            let is_same_entry = term == entry.id.term;
+                            let _ = answer.send(if is_same_entry {
+                                Answer::Sum(sum)
+                            } else {
+                                Answer::Lost
+                            });
                         }
                         raft.applied(now(), entry.id.index);
                     }
@@ -148,13 +151,13 @@ impl StableStorage<Command> for Disk {
 fn writer(
     file: File,
 ) -> (std::sync::mpsc::Sender<WriteBatch<Command>>, mpsc::UnboundedReceiver<io::Result<Receipt>>) {
-    let (batches, taken) = std::sync::mpsc::channel();
+    let (batches, queued) = std::sync::mpsc::channel();
     let (done, receipts) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         let mut disk = Disk(file);
-        while let Ok(first) = taken.recv() {
+        while let Ok(first) = queued.recv() {
             let mut batches = vec![(GROUP, first)];
-            batches.extend(taken.try_iter().map(|batch| (GROUP, batch)));
+            batches.extend(queued.try_iter().map(|batch| (GROUP, batch)));
             let mut receipts = Vec::new();
             match persist(&mut disk, &mut batches, &mut receipts) {
                 Ok(()) => {
@@ -196,10 +199,10 @@ fn connect(to: SocketAddr) -> mpsc::Sender<Vec<u8>> {
             if stream.is_none() {
                 stream = TcpStream::connect(to).await.ok();
             }
-            let Some(open) = &mut stream else { continue };
+            let Some(connected) = &mut stream else { continue };
             let mut frame = (message.len() as u32).to_be_bytes().to_vec();
             frame.extend(message);
-            if open.write_all(&frame).await.is_err() {
+            if connected.write_all(&frame).await.is_err() {
                 stream = None;
             }
         }
@@ -209,18 +212,18 @@ fn connect(to: SocketAddr) -> mpsc::Sender<Vec<u8>> {
 
 /// Retries a command across the nodes until it is applied. Returns the sum and the leader.
 async fn add(nodes: &[mpsc::Sender<Request>], number: u8) -> (u64, usize) {
-    let mut place = 0;
+    let mut index = 0;
     loop {
-        let (answer, answered) = oneshot::channel();
+        let (answer, reply) = oneshot::channel();
         let request = Request { command: vec![number], answer };
-        let sent = nodes[place].send(request).await.is_ok();
-        match answered.await {
-            Ok(Answer::Sum(sum)) if sent => return (sum, place),
-            Ok(Answer::NotLeader(Some(leader))) => place = leader.node.0 as usize - 1,
+        let sent = nodes[index].send(request).await.is_ok();
+        match reply.await {
+            Ok(Answer::Sum(sum)) if sent => return (sum, index),
+            Ok(Answer::NotLeader(Some(leader))) => index = leader.node.0 as usize - 1,
             // There is no leader, or the node is down. A lost reply would leave the outcome
             // unknown, but this example only stops a node while no command is in flight.
             _ => {
-                place = (place + 1) % nodes.len();
+                index = (index + 1) % nodes.len();
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         }
@@ -237,10 +240,10 @@ pub async fn main() {
     let addresses: Vec<SocketAddr> =
         listeners.iter().map(|listener| listener.local_addr().expect("bound")).collect();
     let (mut nodes, mut tasks) = (Vec::new(), Vec::new());
-    for (place, listener) in listeners.into_iter().enumerate() {
+    for (index, listener) in listeners.into_iter().enumerate() {
         let (sender, requests) = mpsc::channel(64);
         nodes.push(sender);
-        tasks.push(tokio::spawn(run(place, addresses.clone(), listener, requests)));
+        tasks.push(tokio::spawn(run(index, addresses.clone(), listener, requests)));
     }
 
     for number in 1..=9 {

@@ -99,7 +99,7 @@ impl Node {
         let mut config = Config::new(self.me);
         config.snapshot_chunk_bytes = 10; // force several chunks
         let seed = now.0 ^ self.me.node.0;
-        self.raft = Some(Raft::new(config, recovered, seed, now).expect("sound"));
+        self.raft = Some(Raft::new(config, recovered, seed, now).expect("valid state"));
     }
 
     fn drain(&mut self, now: Instant, network: &mut VecDeque<Message<Command>>) {
@@ -149,8 +149,8 @@ impl Node {
                 // batch carries the new log base.
                 Output::InstallSnapshot(meta) => {
                     println!("{:>4} ms: {} installs {}", now.0 / 1000, self.me, meta.id);
-                    let sound = hash(&self.arriving) == meta.hash;
-                    let state = State::from_bytes(&self.arriving).filter(|_| sound);
+                    let is_intact = hash(&self.arriving) == meta.hash;
+                    let state = State::from_bytes(&self.arriving).filter(|_| is_intact);
                     if let Some(state) = state {
                         self.disk.installed = Some((meta.id, state));
                         self.state = state;
@@ -167,7 +167,7 @@ impl Node {
         self.disk.state = self.state;
         let Some(raft) = &mut self.raft else { return };
         let dropped = raft.compact_up_to(Index(self.state.applied));
-        println!("{} has dropped its log up to {dropped}", self.me);
+        println!("{} compacted its log up to {dropped}", self.me);
     }
 }
 
@@ -237,16 +237,16 @@ pub fn main() {
     nodes[..2].iter_mut().for_each(|node| node.start(now));
     run(&mut nodes, &mut now, 500);
     for number in 1..=10 {
-        let raft = leader(&mut nodes).raft.as_mut().expect("it runs");
-        raft.propose(now, vec![number]).expect("it leads");
+        let raft = leader(&mut nodes).raft.as_mut().expect("the leader is running");
+        raft.propose(now, vec![number]).expect("the leader accepts");
     }
     run(&mut nodes, &mut now, 100);
     nodes[..2].iter_mut().for_each(Node::compact);
 
     nodes[2].start(now);
     run(&mut nodes, &mut now, 300);
-    assert!(nodes[2].raft.is_none(), "it has crashed in the middle");
-    assert_eq!(nodes[2].disk.state, State::default(), "and has nothing of the snapshot");
+    assert!(nodes[2].raft.is_none(), "node 3 crashed during installation");
+    assert_eq!(nodes[2].disk.state, State::default(), "the snapshot was discarded");
     nodes[2].start(now);
     run(&mut nodes, &mut now, 1000);
     println!("sums: {:?}", nodes.each_ref().map(|node| node.state.sum));

@@ -66,7 +66,8 @@ impl Node {
             ..Recovered::default()
         };
         let seed = now.0 ^ self.me.node.0; // must differ on every start
-        self.raft = Some(Raft::new(Config::new(self.me), recovered, seed, now).expect("sound"));
+        self.raft =
+            Some(Raft::new(Config::new(self.me), recovered, seed, now).expect("valid state"));
     }
 
     /// Executes all pending outputs of the core.
@@ -135,7 +136,7 @@ pub fn main() {
     run(&mut nodes, &mut now, 400);
     let first = leader(&nodes);
     for number in 1..=10 {
-        nodes[first].raft.as_mut().unwrap().propose(now, vec![number]).expect("it leads");
+        nodes[first].raft.as_mut().unwrap().propose(now, vec![number]).expect("the leader accepts");
     }
     run(&mut nodes, &mut now, 10);
     println!("sums: {:?}", nodes.each_ref().map(|node| node.sum));
@@ -144,7 +145,7 @@ pub fn main() {
     nodes[first].raft = None;
     run(&mut nodes, &mut now, 500);
     let second = leader(&nodes);
-    nodes[second].raft.as_mut().unwrap().propose(now, vec![100]).expect("it leads");
+    nodes[second].raft.as_mut().unwrap().propose(now, vec![100]).expect("the leader accepts");
     nodes[first].start(now);
     run(&mut nodes, &mut now, 200);
     println!("sums: {:?}", nodes.each_ref().map(|node| node.sum));

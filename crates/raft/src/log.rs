@@ -97,11 +97,16 @@ impl<P: Payload> Log<P> {
         if index >= self.last.index {
             return self.last_cost;
         }
-        let Some(range) = self.range_of(index).and_then(|at| self.ranges.get(at)) else {
+        let Some(range) = self.range_of(index).and_then(|position| self.ranges.get(position))
+        else {
             return self.evicted.cost_at(index).unwrap_or(self.base_cost).max(self.base_cost);
         };
         let count = offset(range.first, index).saturating_add(1);
-        range.entries.iter().take(count).fold(range.cost, |sum, entry| sum + entry.cost() as u64)
+        range
+            .entries
+            .iter()
+            .take(count)
+            .fold(range.cost, |total, entry| total + entry.cost() as u64)
     }
 
     /// Returns the last index known to be followed by at least `bytes` of log, or the base index if
@@ -110,17 +115,19 @@ impl<P: Payload> Log<P> {
         if bytes >= self.bytes() {
             return self.base.id.index;
         }
-        let most = self.last_cost.saturating_sub(bytes);
+        let offset_max = self.last_cost.saturating_sub(bytes);
         // A range ends where the next one begins.
-        let after = self.ranges.partition_point(|range| range.cost <= most);
+        let after = self.ranges.partition_point(|range| range.cost <= offset_max);
         let range = match after.checked_sub(1) {
-            Some(at) if after == self.ranges.len() && self.last_cost <= most => Some(at),
-            Some(at) => at.checked_sub(1),
+            Some(position) if after == self.ranges.len() && self.last_cost <= offset_max => {
+                Some(position)
+            }
+            Some(position) => position.checked_sub(1),
             None => None,
         };
-        let found = range.and_then(|at| self.ranges.get(at)).map(Range::last);
-        let found = found.or_else(|| self.evicted.index_at(most));
-        found.unwrap_or(self.base.id.index).max(self.base.id.index)
+        let candidate = range.and_then(|position| self.ranges.get(position)).map(Range::last);
+        let candidate = candidate.or_else(|| self.evicted.index_at(offset_max));
+        candidate.unwrap_or(self.base.id.index).max(self.base.id.index)
     }
 
     /// Returns the term at `index`, which may be the base index.
@@ -146,12 +153,12 @@ impl<P: Payload> Log<P> {
     /// there is none.
     pub(crate) fn last_not_above(&self, index: Index, term: Term) -> LogId {
         let index = index.min(self.last.index);
-        let count = self.range_of(index).map_or(0, |at| at + 1);
+        let count = self.range_of(index).map_or(0, |position| position + 1);
         for range in self.ranges.iter().take(count).rev() {
             let count = offset(range.first, index).saturating_add(1).min(range.entries.len());
             let entries = range.entries.get(..count).unwrap_or(&[]);
             let below = entries.partition_point(|entry| entry.id.term <= term);
-            if let Some(entry) = below.checked_sub(1).and_then(|at| entries.get(at)) {
+            if let Some(entry) = below.checked_sub(1).and_then(|position| entries.get(position)) {
                 return entry.id;
             }
         }
@@ -213,8 +220,10 @@ impl<P: Payload> Log<P> {
         match self.ranges.back() {
             Some(range) => {
                 self.last = range.entries.last().map_or(self.base.id, |entry| entry.id);
-                self.last_cost =
-                    range.entries.iter().fold(range.cost, |sum, entry| sum + entry.cost() as u64);
+                self.last_cost = range
+                    .entries
+                    .iter()
+                    .fold(range.cost, |total, entry| total + entry.cost() as u64);
             }
             None => (self.last, self.last_cost) = (self.evicted.last, self.evicted.cost),
         }
@@ -234,9 +243,11 @@ impl<P: Payload> Log<P> {
             };
             // A range rarely spans terms. If it does, record each term's run separately.
             while first.id.term != last.id.term {
-                let of = range.entries.partition_point(|entry| entry.id.term <= first.id.term);
-                let (end, next) = (of.checked_sub(1), range.entries.get(of));
-                let (Some(end), Some(next)) = (end.and_then(|at| range.entries.get(at)), next)
+                let term_end =
+                    range.entries.partition_point(|entry| entry.id.term <= first.id.term);
+                let (end, next) = (term_end.checked_sub(1), range.entries.get(term_end));
+                let (Some(end), Some(next)) =
+                    (end.and_then(|position| range.entries.get(position)), next)
                 else {
                     break;
                 };
@@ -292,22 +303,22 @@ impl<P: Payload> Log<P> {
     /// Returns a range of entries starting at `from`, and its size. The range holds at most
     /// `bytes_max` bytes but at least one entry, and is empty if `from` is not in memory.
     pub(crate) fn slice(&self, from: Index, bytes_max: usize) -> (Entries<P>, usize) {
-        let Some(at) = self.range_of(from) else { return (Entries::new(), 0) };
-        let Some(range) = self.ranges.get(at) else { return (Entries::new(), 0) };
+        let Some(position) = self.range_of(from) else { return (Entries::new(), 0) };
+        let Some(range) = self.ranges.get(position) else { return (Entries::new(), 0) };
         let mut entries = range.entries.clone();
         entries.drop_front(offset(range.first, from));
         let (count, bytes) = fit(&entries, 0, bytes_max);
-        if count < entries.len() || at + 1 == self.ranges.len() {
+        if count < entries.len() || position + 1 == self.ranges.len() {
             entries.truncate(count);
             return (entries, bytes);
         }
         // Copy several small ranges into one, rather than send a message for each.
         let mut collected: Vec<Entry<P>> = entries.to_vec();
         let mut bytes = bytes;
-        for range in self.ranges.iter().skip(at + 1) {
-            let (count, sum) = fit(&range.entries, bytes, bytes_max);
+        for range in self.ranges.iter().skip(position + 1) {
+            let (count, total) = fit(&range.entries, bytes, bytes_max);
             collected.extend(range.entries.iter().take(count).cloned());
-            bytes = sum;
+            bytes = total;
             if count < range.entries.len() {
                 break;
             }
@@ -400,15 +411,15 @@ fn offset(first: Index, index: Index) -> usize {
 /// Returns how many entries fit within `bytes_max` on top of `bytes`, and the new total. The first
 /// entry of a message always fits.
 fn fit<P: Payload>(entries: &[Entry<P>], bytes: usize, bytes_max: usize) -> (usize, usize) {
-    let mut sum = bytes;
+    let mut total = bytes;
     for (count, entry) in entries.iter().enumerate() {
-        let with = sum.saturating_add(entry.cost());
-        if with > bytes_max && with > entry.cost() {
-            return (count, sum);
+        let new_total = total.saturating_add(entry.cost());
+        if new_total > bytes_max && new_total > entry.cost() {
+            return (count, total);
         }
-        sum = with;
+        total = new_total;
     }
-    (entries.len(), sum)
+    (entries.len(), total)
 }
 
 mod evicted;

@@ -57,14 +57,14 @@ impl Membership {
         self.voters.iter().chain(&self.outgoing).chain(&self.learners).copied()
     }
 
-    /// Returns whether the members that satisfy `yes` form a quorum: a majority of `voters`, and
-    /// also of `outgoing` if the configuration is joint. A configuration without voters has no
+    /// Returns whether the members that satisfy `predicate` form a quorum: a majority of `voters`,
+    /// and also of `outgoing` if the configuration is joint. A configuration without voters has no
     /// quorum.
-    pub fn majority(&self, mut yes: impl FnMut(Member) -> bool) -> bool {
-        let mut of = |members: &[Member]| {
-            members.iter().filter(|&&member| yes(member)).count() > members.len() / 2
+    pub fn majority(&self, mut predicate: impl FnMut(Member) -> bool) -> bool {
+        let mut has_majority = |members: &[Member]| {
+            members.iter().filter(|&&member| predicate(member)).count() > members.len() / 2
         };
-        of(&self.voters) && (self.outgoing.is_empty() || of(&self.outgoing))
+        has_majority(&self.voters) && (self.outgoing.is_empty() || has_majority(&self.outgoing))
     }
 
     /// Returns whether the type's invariants hold. Configurations from messages, storage or the

@@ -91,8 +91,8 @@ impl<P> Recovered<P> {
             return (run.first <= index).then_some(run.last.term);
         }
         let first = self.entries.first()?.id.index;
-        let at = usize::try_from(index.0.checked_sub(first.0)?).ok()?;
-        self.entries.get(at).map(|entry| entry.id.term)
+        let offset = usize::try_from(index.0.checked_sub(first.0)?).ok()?;
+        self.entries.get(offset).map(|entry| entry.id.term)
     }
 
     /// Returns the log's configuration entries with their log ids, in order.

@@ -201,7 +201,7 @@ impl<P: Payload> Raft<P> {
             return;
         }
         let Message { from, to, term, body } = message;
-        let had_news = self.changed || self.quiet || term != self.term();
+        let had_output = self.changed || self.quiet || term != self.term();
         self.changed = true;
         if to != self.config.me {
             self.removed |= is_from_leader(&body) && self.is_succeeded_by(to);
@@ -234,8 +234,8 @@ impl<P: Payload> Raft<P> {
             {
                 let (received, matched) = (Index(0), Index(0));
                 let body = Body::HeartbeatReply { session, round, received, matched };
-                let answer = Message { from: self.config.me, to: from, term, body };
-                return self.outbox.push_back(Output::Send(answer));
+                let reply = Message { from: self.config.me, to: from, term, body };
+                return self.outbox.push_back(Output::Send(reply));
             }
             if is_from_leader(&body) {
                 self.send(from, Body::Stale);
@@ -272,7 +272,7 @@ impl<P: Payload> Raft<P> {
             Body::VoteReply { granted } => self.on_vote_reply(now, from, granted),
             Body::AppendReply { session, result } => {
                 // Most append replies produce no output, so skip the flush unless this one does.
-                self.changed = self.on_append_reply(now, from, session, result) || had_news;
+                self.changed = self.on_append_reply(now, from, session, result) || had_output;
             }
             Body::HeartbeatReply { session, round, received, matched } => {
                 self.on_heartbeat_reply(now, from, session, round, received, matched);
@@ -319,14 +319,14 @@ impl<P: Payload> Raft<P> {
     /// timer is already set, since most messages only postpone the election.
     #[inline]
     pub fn next_deadline_before(&self, limit: Instant) -> Option<Instant> {
-        let own = match self.role {
+        let deadline_bound = match self.role {
             _ if self.quiet => Instant::MAX,
             Role::Follower | Role::PreCandidate | Role::Candidate => self.election_at,
             Role::Leader => self.leader_deadline(),
             _ => Instant::MAX,
         };
         // Skipping the `may_campaign` check is safe, because it can only make the deadline later.
-        if own.min(self.forwarded.deadline()) >= limit {
+        if deadline_bound.min(self.forwarded.deadline()) >= limit {
             return None;
         }
         Some(self.next_deadline()).filter(|deadline| *deadline < limit)
@@ -624,10 +624,10 @@ impl<P: Payload> Raft<P> {
         if index <= self.commit {
             return;
         }
-        let before = self.commit;
+        let previous = self.commit;
         self.commit = index;
         self.commit_cost = self.log.cost_at(index);
-        self.notice_removal(before, index);
+        self.notice_removal(previous, index);
     }
 
     /// Emits `Output::Role` if the role, term or leader changed since it was last emitted.

@@ -75,7 +75,7 @@ impl fmt::Display for DecodeError {
             Self::Version(version) => {
                 write!(f, "has version {version}, this build knows {VERSION}")
             }
-            Self::Invalid(what) => write!(f, "has an invalid {what}"),
+            Self::Invalid(field) => write!(f, "has an invalid {field}"),
         }
     }
 }
@@ -167,14 +167,14 @@ pub fn encode_message<P: AsRef<[u8]>>(message: &Message<P>, out: &mut Vec<u8>) {
     }
 }
 
-/// Decodes a message that fills all of `buf`. `make` converts a command's byte range in `buf` into
-/// a payload, which is zero-copy with a reference-counted buffer.
+/// Decodes a message that fills all of `buf`. `make_payload` converts a command's byte range in
+/// `buf` into a payload, which is zero-copy with a reference-counted buffer.
 ///
 /// # Errors
 /// Returns a [`DecodeError`] if `buf` was not produced by this version of [`encode_message`].
 pub fn decode_message<P>(
     buf: &[u8],
-    mut make: impl FnMut(Range<usize>) -> P,
+    mut make_payload: impl FnMut(Range<usize>) -> P,
 ) -> Result<Message<P>, DecodeError> {
     let mut reader = Reader(ByteReader::new(buf));
     let version = reader.u8()?;
@@ -188,7 +188,7 @@ pub fn decode_message<P>(
         2 => Body::PreVoteReply { granted: reader.flag()? },
         3 => Body::Vote { last: reader.log_id()?, transfer: reader.flag()? },
         4 => Body::VoteReply { granted: reader.flag()? },
-        5 => reader.append(&mut make)?,
+        5 => reader.append(&mut make_payload)?,
         6 => Body::AppendReply { session: reader.u64()?, result: reader.append_result()? },
         7 => Body::Heartbeat {
             session: reader.u64()?,
@@ -246,16 +246,18 @@ pub fn encode_entry<P: AsRef<[u8]>>(entry: &Entry<P>, out: &mut Vec<u8>) {
 }
 
 /// Decodes the entry at `*at` in `buf`, and advances `*at` past it. See [`decode_message`] for
-/// `make`.
+/// `make_payload`.
 ///
 /// # Errors
 /// Returns a [`DecodeError`] on invalid input, leaving `*at` unspecified.
 pub fn decode_entry<P>(
     buf: &[u8],
-    at: &mut usize,
-    mut make: impl FnMut(Range<usize>) -> P,
+    offset: &mut usize,
+    mut make_payload: impl FnMut(Range<usize>) -> P,
 ) -> Result<Entry<P>, DecodeError> {
-    Reader::at(buf, at, |reader| Ok(Entry { id: reader.log_id()?, data: reader.data(&mut make)? }))
+    Reader::at(buf, offset, |reader| {
+        Ok(Entry { id: reader.log_id()?, data: reader.data(&mut make_payload)? })
+    })
 }
 
 /// Encodes a hard state and appends it to `out`.
@@ -271,8 +273,8 @@ pub fn encode_hard_state(state: &HardState, out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// Returns a [`DecodeError`] on invalid input, leaving `*at` unspecified.
-pub fn decode_hard_state(buf: &[u8], at: &mut usize) -> Result<HardState, DecodeError> {
-    Reader::at(buf, at, |reader| {
+pub fn decode_hard_state(buf: &[u8], offset: &mut usize) -> Result<HardState, DecodeError> {
+    Reader::at(buf, offset, |reader| {
         let term = Term(reader.u64()?);
         let vote = if reader.flag()? { Some(reader.member()?) } else { None };
         Ok(HardState { term, vote })
@@ -294,8 +296,8 @@ pub fn encode_membership(membership: &Membership, out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// Returns a [`DecodeError`] on invalid input, leaving `*at` unspecified.
-pub fn decode_membership(buf: &[u8], at: &mut usize) -> Result<Membership, DecodeError> {
-    Reader::at(buf, at, |reader| reader.membership())
+pub fn decode_membership(buf: &[u8], offset: &mut usize) -> Result<Membership, DecodeError> {
+    Reader::at(buf, offset, |reader| reader.membership())
 }
 
 /// Encodes a log base and appends it to `out`.
@@ -309,8 +311,8 @@ pub fn encode_base(base: &Base, out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// Returns a [`DecodeError`] on invalid input, leaving `*at` unspecified.
-pub fn decode_base(buf: &[u8], at: &mut usize) -> Result<Base, DecodeError> {
-    Reader::at(buf, at, |reader| {
+pub fn decode_base(buf: &[u8], offset: &mut usize) -> Result<Base, DecodeError> {
+    Reader::at(buf, offset, |reader| {
         Ok(Base {
             id: reader.log_id()?,
             membership: Arc::new(reader.membership()?),
@@ -332,8 +334,8 @@ pub fn encode_snapshot_meta(meta: &SnapshotMeta, out: &mut Vec<u8>) {
 ///
 /// # Errors
 /// Returns a [`DecodeError`] on invalid input, leaving `*at` unspecified.
-pub fn decode_snapshot_meta(buf: &[u8], at: &mut usize) -> Result<SnapshotMeta, DecodeError> {
-    Reader::at(buf, at, |reader| reader.snapshot_meta())
+pub fn decode_snapshot_meta(buf: &[u8], offset: &mut usize) -> Result<SnapshotMeta, DecodeError> {
+    Reader::at(buf, offset, |reader| reader.snapshot_meta())
 }
 
 fn kind<P>(body: &Body<P>) -> u8 {
@@ -409,13 +411,13 @@ struct Reader<'a>(ByteReader<'a>);
 impl<'a> Reader<'a> {
     fn at<T>(
         buf: &'a [u8],
-        at: &mut usize,
+        offset: &mut usize,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
     ) -> Result<T, DecodeError> {
         let mut reader = Self(ByteReader::new(buf));
-        reader.take(*at)?;
+        reader.take(*offset)?;
         let value = read(&mut reader)?;
-        *at = reader.0.position();
+        *offset = reader.0.position();
         Ok(value)
     }
 
@@ -494,11 +496,11 @@ impl<'a> Reader<'a> {
 
     fn data<P>(
         &mut self,
-        make: &mut impl FnMut(Range<usize>) -> P,
+        make_payload: &mut impl FnMut(Range<usize>) -> P,
     ) -> Result<EntryData<P>, DecodeError> {
         match self.u8()? {
             0 => Ok(EntryData::Noop),
-            1 => Ok(EntryData::Command(make(self.bytes()?))),
+            1 => Ok(EntryData::Command(make_payload(self.bytes()?))),
             2 => Ok(EntryData::Membership(Arc::new(self.membership()?))),
             _ => Err(DecodeError::Invalid("entry kind")),
         }
@@ -506,7 +508,7 @@ impl<'a> Reader<'a> {
 
     fn append<P>(
         &mut self,
-        make: &mut impl FnMut(Range<usize>) -> P,
+        make_payload: &mut impl FnMut(Range<usize>) -> P,
     ) -> Result<Body<P>, DecodeError> {
         let (session, prev, commit) = (self.u64()?, self.log_id()?, self.index()?);
         let count = self.u32()?;
@@ -518,7 +520,7 @@ impl<'a> Reader<'a> {
         for _ in 0..count {
             index = Index(index.0.checked_add(1).ok_or(DecodeError::Invalid("index"))?);
             let id = LogId { term: Term(self.u64()?), index };
-            entries.push(Entry { id, data: self.data(make)? });
+            entries.push(Entry { id, data: self.data(make_payload)? });
         }
         Ok(Body::Append { session, prev, commit, entries: entries.into() })
     }

@@ -48,9 +48,9 @@ impl Evicted {
     /// Returns the last evicted entry at or before `index` whose term is at most `term`.
     pub(super) fn last_not_above(&self, index: Index, term: Term) -> Option<LogId> {
         let mut end = self.last.index;
-        for &(first, of) in self.runs.iter().rev() {
-            if first <= index && of <= term {
-                return Some(LogId::new(of, end.min(index)));
+        for &(first, run_term) in self.runs.iter().rev() {
+            if first <= index && run_term <= term {
+                return Some(LogId::new(run_term, end.min(index)));
             }
             end = first.prev();
         }

@@ -60,8 +60,8 @@ fn check(log: &Log<Vec<u8>>, model: &Model) {
     let (base, last) = (model.base, model.entries.len());
     assert_eq!(log.first_index(), Index(base as u64 + 1));
     assert_eq!(log.last().index, Index(last as u64));
-    let held = &model.entries[base..];
-    let bytes = held.iter().map(|entry| entry.cost() as u64).sum::<u64>();
+    let retained = &model.entries[base..];
+    let bytes = retained.iter().map(|entry| entry.cost() as u64).sum::<u64>();
     assert!(log.bytes() == bytes || model.about, "{} bytes, not {bytes}", log.bytes());
     assert_eq!(log.evicted(), Index(model.evicted.max(base) as u64));
     let cached = &model.entries[model.evicted.max(base)..];
@@ -81,15 +81,18 @@ fn check(log: &Log<Vec<u8>>, model: &Model) {
                     EntryData::Membership(membership) => Some((entry.id, membership.clone())),
                     _ => None,
                 });
-            let (id, found) = log.membership_at(Index(index as u64));
-            assert_eq!((id, found.clone()), membership.unwrap_or_default());
+            let (id, actual) = log.membership_at(Index(index as u64));
+            assert_eq!((id, actual.clone()), membership.unwrap_or_default());
         }
     }
     for bytes in [0, 1, 50, 300, 5000] {
         let at = log.index_before(bytes);
         assert!(at >= Index(base as u64) && at <= Index(last as u64));
-        let behind: u64 = model.entries[at.0 as usize..].iter().map(|e| e.cost() as u64).sum();
-        assert!(at == Index(base as u64) || behind >= bytes || model.about, "{behind} < {bytes}");
+        let bytes_after: u64 = model.entries[at.0 as usize..].iter().map(|e| e.cost() as u64).sum();
+        assert!(
+            at == Index(base as u64) || bytes_after >= bytes || model.about,
+            "{bytes_after} < {bytes}"
+        );
     }
     assert_eq!(log.index_before(u64::MAX), Index(base as u64));
     // Evicted entries are not returned. Every cached range is returned in full, whether in pieces
@@ -103,8 +106,8 @@ fn check(log: &Log<Vec<u8>>, model: &Model) {
             .flat_map(|range| range.to_vec())
             .collect();
         assert_eq!(pieces, model.entries[from - 1..]);
-        if let Some(one) = log.one_range(Index(from as u64), Index(last as u64)) {
-            assert_eq!(one.as_slice(), pieces);
+        if let Some(single) = log.one_range(Index(from as u64), Index(last as u64)) {
+            assert_eq!(single.as_slice(), pieces);
         }
         for bytes_max in [1, 300, 100_000] {
             let (slice, bytes) = log.slice(Index(from as u64), bytes_max);
@@ -133,7 +136,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn the_log_does_what_a_vector_does(steps in prop::collection::vec(step(), 0..25)) {
+    fn log_matches_vector_model(steps in prop::collection::vec(step(), 0..25)) {
         let mut log = Log::<Vec<u8>>::new(Base::default());
         let mut model = Model::default();
         let mut term = 1;
@@ -149,32 +152,32 @@ proptest! {
                     model.entries.extend(entries.iter().cloned());
                     log.append(entries.into());
                 }
-                Step::Truncate(place) if last > base => {
-                    let from = base + 1 + usize::from(place) % (last - base);
+                Step::Truncate(pick) if last > base => {
+                    let from = base + 1 + usize::from(pick) % (last - base);
                     model.entries.truncate(from - 1);
                     model.about |= from <= model.evicted;
                     model.evicted = model.evicted.min(from - 1);
                     log.truncate(Index(from as u64));
                 }
-                Step::Compact(place) if last > base => {
-                    model.base = base + 1 + usize::from(place) % (last - base);
+                Step::Compact(pick) if last > base => {
+                    model.base = base + 1 + usize::from(pick) % (last - base);
                     model.about |= model.base < model.evicted;
                     log.compact(Index(model.base as u64));
                 }
-                Step::Install(place) if last > base => {
-                    let index = base + 1 + usize::from(place) % (last - base);
+                Step::Install(pick) if last > base => {
+                    let index = base + 1 + usize::from(pick) % (last - base);
                     let id = model.entries[index - 1].id;
                     let (membership_id, membership) = log.membership_at(id.index);
                     let membership = membership.clone();
                     // Half of the snapshots conflict with the log.
-                    let same = place % 2 == 0;
-                    let id = if same { id } else { LogId::new(id.term.next(), id.index) };
+                    let matches = pick % 2 == 0;
+                    let id = if matches { id } else { LogId::new(id.term.next(), id.index) };
                     let kept = log.install(Base { id, membership, membership_id });
-                    prop_assert_eq!(kept, same);
+                    prop_assert_eq!(kept, matches);
                     model.base = index;
-                    model.about = same && (model.about || index < model.evicted);
-                    model.evicted = if same { model.evicted } else { index };
-                    if !same {
+                    model.about = matches && (model.about || index < model.evicted);
+                    model.evicted = if matches { model.evicted } else { index };
+                    if !matches {
                         term = term.max(id.term.0);
                         model.entries.truncate(index);
                         model.entries[index - 1].id = id;
@@ -184,8 +187,8 @@ proptest! {
                         }
                     }
                 }
-                Step::Evict(place, keep) if last > base => {
-                    let upto = base + 1 + usize::from(place) % (last - base);
+                Step::Evict(pick, keep) if last > base => {
+                    let upto = base + 1 + usize::from(pick) % (last - base);
                     log.evict(u64::from(keep), Index(upto as u64));
                     let evicted = log.evicted().0 as usize;
                     prop_assert!(evicted <= upto.max(model.evicted));

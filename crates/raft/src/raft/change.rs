@@ -89,10 +89,10 @@ impl<P: Payload> Raft<P> {
     /// drops it. Configurations from before it joined are ignored.
     pub(crate) fn notice_removal(&mut self, before: Index, upto: Index) {
         let me = self.config.me;
-        let left = self.log.memberships(before, upto).any(|(id, membership)| {
+        let was_removed = self.log.memberships(before, upto).any(|(id, membership)| {
             !membership.contains(me) && self.log.membership_at(id.index.prev()).1.contains(me)
         });
-        self.removed |= left;
+        self.removed |= was_removed;
     }
 
     /// Removes this replica, as if by a committed configuration

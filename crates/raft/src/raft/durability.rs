@@ -171,13 +171,13 @@ impl<P: Payload> Durability<P> {
         now: Instant,
     ) -> WriteBatch<P> {
         self.issued += 1;
-        let mut proves = Index(0);
+        let mut last_covered = Index(0);
         let (mut first, mut rest) = (Entries::new(), Vec::new());
         let last = log.last().index;
         if self.unwritten <= last {
-            proves = last;
+            last_covered = last;
             match log.one_range(self.unwritten, last) {
-                Some(all) => first = all,
+                Some(entries) => first = entries,
                 None => {
                     let mut ranges = log.ranges(self.unwritten, last);
                     first = ranges.next().unwrap_or_default();
@@ -190,9 +190,9 @@ impl<P: Payload> Durability<P> {
             && !self.base_changed
             && self.truncate_from.is_none()
             && rest.is_empty();
-        let more = (!simple).then(|| {
+        let extras = (!simple).then(|| {
             if self.base_changed {
-                proves = proves.max(log.base().id.index);
+                last_covered = last_covered.max(log.base().id.index);
             }
             if self.hard_state_changed {
                 self.hard_state_sequence = self.issued;
@@ -207,11 +207,11 @@ impl<P: Payload> Durability<P> {
         let sequence = self.issued;
         self.inflight_batches.push_back(InflightBatch {
             sequence,
-            last: proves,
+            last: last_covered,
             since: now,
             done: false,
         });
-        WriteBatch { first, more, receipt: Receipt { owner: self.owner, sequence } }
+        WriteBatch { first, more: extras, receipt: Receipt { owner: self.owner, sequence } }
     }
 
     /// Processes a receipt. Returns `false` if it does not belong to an in-flight batch of this

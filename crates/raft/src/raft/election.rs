@@ -158,9 +158,9 @@ impl<P: Payload> Raft<P> {
                 self.count_vote(now, from, true);
             }
         } else if term > self.term() && self.knows(from) {
-            let soon = self.election_at;
+            let previous_deadline = self.election_at;
             self.follow(now, term, None);
-            self.election_at = self.election_at.min(soon);
+            self.election_at = self.election_at.min(previous_deadline);
         }
     }
 
@@ -251,7 +251,7 @@ impl<P: Payload> Raft<P> {
     fn sticks_to_leader(&self, now: Instant, candidate: Member) -> bool {
         // A quiescent leader sends no heartbeats, so presume that it is alive, unless it is the
         // candidate and has therefore stepped down.
-        let trusts = (self.quiet || now < self.wake_grace_until)
+        let presumes_alive = (self.quiet || now < self.wake_grace_until)
             && self.leader.is_some_and(|leader| leader != candidate);
         match self.role {
             Role::Leader => {
@@ -259,13 +259,13 @@ impl<P: Payload> Raft<P> {
                     || now < self.sticky_until
                     || self.has_quorum_since(now, self.config.election_timeout)
             }
-            _ => now < self.sticky_until || trusts,
+            _ => now < self.sticky_until || presumes_alive,
         }
     }
 
-    fn send_to_voters(&mut self, ask: impl Fn(Member, Member) -> Message<P>) {
+    fn send_to_voters(&mut self, build: impl Fn(Member, Member) -> Message<P>) {
         for to in self.other_voters() {
-            let message = ask(self.config.me, to);
+            let message = build(self.config.me, to);
             self.outbox.push_back(crate::Output::Send(message));
         }
     }

@@ -49,8 +49,8 @@ impl<P: Payload> Raft<P> {
         self.leader_commit = self.leader_commit.max(commit);
         // Skip committed entries, which are identical in the leader's log (Leader Completeness,
         // §5.4.3).
-        let known = self.commit.0.saturating_sub(prev.index.0);
-        entries.drop_front(usize::try_from(known).unwrap_or(usize::MAX));
+        let committed_count = self.commit.0.saturating_sub(prev.index.0);
+        entries.drop_front(usize::try_from(committed_count).unwrap_or(usize::MAX));
         if prev.index > self.commit && !self.log.contains(prev) {
             let hint = self.log.last_not_above(prev.index, prev.term);
             let result = AppendResult::Rejected { prev: prev.index, hint };
@@ -71,7 +71,11 @@ impl<P: Payload> Raft<P> {
         self.commit_to(commit.min(self.verified));
         // Coalesce the acknowledgements of one session until the next drain.
         let matched = match self.acknowledge {
-            Some((member, same, matched)) if member == from && same == session => matched,
+            Some((member, acked_session, matched))
+                if member == from && acked_session == session =>
+            {
+                matched
+            }
             _ => Index(0),
         };
         self.acknowledge = Some((from, session, matched.max(end).max(self.commit)));
@@ -80,13 +84,13 @@ impl<P: Payload> Raft<P> {
     /// Appends entries whose predecessor is in the log, truncating any conflicting suffix. Returns
     /// `false` if too many entries are unapplied.
     fn append_from_leader(&mut self, mut entries: Entries<P>) -> bool {
-        let same = match entries.first() {
+        let matching = match entries.first() {
             None => return true,
             Some(first) if first.id.index > self.log.last().index => 0,
             Some(_) => entries.iter().take_while(|entry| self.log.contains(entry.id)).count(),
         };
-        let same = if injected(InjectedBug::TruncateAlways) { 0 } else { same };
-        let Some(first) = entries.get(same) else { return true };
+        let matching = if injected(InjectedBug::TruncateAlways) { 0 } else { matching };
+        let Some(first) = entries.get(matching) else { return true };
         if self.unapplied_cost() > self.config.max_unapplied_bytes as u64 {
             return false;
         }
@@ -95,7 +99,7 @@ impl<P: Payload> Raft<P> {
             self.log.truncate(first.id.index);
             self.durability.truncated(first.id.index);
         }
-        entries.drop_front(same);
+        entries.drop_front(matching);
         self.log.append(entries);
         true
     }

@@ -89,9 +89,9 @@ impl Leader {
         from: Member,
         session: Session,
     ) -> Option<&mut Progress> {
-        let any = injected(InjectedBug::OldSessionCounts);
-        let asked = |peer: &Progress| peer.session == session || any;
-        self.peers.iter_mut().find(|peer| peer.member == from && asked(peer))
+        let accepts_any = injected(InjectedBug::OldSessionCounts);
+        let is_in_session = |peer: &Progress| peer.session == session || accepts_any;
+        self.peers.iter_mut().find(|peer| peer.member == from && is_in_session(peer))
     }
 
     /// Updates the peers after a configuration change.
@@ -131,25 +131,25 @@ impl Leader {
     /// deliberately simple, since groups are small.
     pub(crate) fn agreed<T: Ord + Copy>(
         &self,
-        mine: T,
+        local: T,
         lowest: T,
-        of: impl Fn(&Progress) -> T,
+        value_of: impl Fn(&Progress) -> T,
     ) -> T {
         let majority = |value: T, counts: fn(&Progress) -> bool, me_counts: bool| {
-            let mut all = usize::from(me_counts);
-            let mut reached = usize::from(me_counts && mine >= value);
+            let mut total = usize::from(me_counts);
+            let mut reached = usize::from(me_counts && local >= value);
             for peer in self.peers.iter().filter(|&peer| counts(peer)) {
-                all += 1;
-                reached += usize::from(of(peer) >= value);
+                total += 1;
+                reached += usize::from(value_of(peer) >= value);
             }
             if injected(InjectedBug::LearnerCounts) {
                 let learners = self.peers.iter().filter(|peer| !peer.voter && !peer.outgoing);
-                reached += learners.filter(|peer| of(peer) >= value).count();
+                reached += learners.filter(|peer| value_of(peer) >= value).count();
             }
-            reached > all / 2
+            reached > total / 2
         };
         let mut best = lowest;
-        for value in self.peers.iter().map(&of).chain([mine]) {
+        for value in self.peers.iter().map(&value_of).chain([local]) {
             if value > best
                 && (self.joint && injected(InjectedBug::OldMajorityOnly)
                     || majority(value, |peer| peer.voter, self.me_voter))
@@ -168,8 +168,8 @@ impl Leader {
 
     /// Returns when the latest quorum-acknowledged round was *sent*.
     pub(crate) fn agreed_since(&self) -> Option<Instant> {
-        let agreed = self.agreed_round();
-        self.rounds.iter().find(|(round, _)| *round == agreed).map(|&(_, sent)| sent)
+        let quorum_round = self.agreed_round();
+        self.rounds.iter().find(|(round, _)| *round == quorum_round).map(|&(_, sent)| sent)
     }
 
     /// Forgets the send times of all rounds, which invalidates the lease.
@@ -181,11 +181,11 @@ impl Leader {
     pub(crate) fn next_round(&mut self, now: Instant) -> u64 {
         self.round += 1;
         self.rounds.push_back((self.round, now));
-        let agreed = self.agreed_round();
+        let quorum_round = self.agreed_round();
         while self
             .rounds
             .front()
-            .is_some_and(|&(round, _)| round < agreed || self.rounds.len() > ROUNDS_MAX)
+            .is_some_and(|&(round, _)| round < quorum_round || self.rounds.len() > ROUNDS_MAX)
         {
             self.rounds.pop_front();
         }
@@ -207,12 +207,12 @@ impl<P: Payload> Raft<P> {
         // A group's first entry is its initial configuration, so that joining replicas find it in
         // the log. It also serves as the term's no-op.
         let (id, membership) = self.log.membership();
-        let opening = if id == LogId::ZERO {
+        let first_entry = if id == LogId::ZERO {
             EntryData::Membership(membership.clone())
         } else {
             EntryData::Noop
         };
-        self.append_own(opening);
+        self.append_own(first_entry);
     }
 
     /// Appends a leader-generated entry after all pending proposals.
@@ -281,9 +281,10 @@ impl<P: Payload> Raft<P> {
         let Some(lead) = &self.lead else { return Instant::MAX };
         let disk = self.durability.oldest().map(|since| since + self.config.write_deadline);
         let transfer = lead.transfer.as_ref().map(|transfer| transfer.until);
-        let needs_care = |peer: &Progress| peer.departing.is_some() || peer.is_in_snapshot();
-        let care = lead.peers.iter().any(needs_care).then_some(lead.maintenance_at);
-        let others = [disk, transfer, care].into_iter().flatten().min().unwrap_or(Instant::MAX);
+        let needs_maintenance = |peer: &Progress| peer.departing.is_some() || peer.is_in_snapshot();
+        let maintenance = lead.peers.iter().any(needs_maintenance).then_some(lead.maintenance_at);
+        let others =
+            [disk, transfer, maintenance].into_iter().flatten().min().unwrap_or(Instant::MAX);
         lead.heartbeat_at.min(others)
     }
 
@@ -292,7 +293,7 @@ impl<P: Payload> Raft<P> {
         let next = now + self.config.heartbeat;
         let interval = u64::try_from(self.config.heartbeat.as_micros()).unwrap_or(u64::MAX);
         match next.0.checked_rem(interval) {
-            Some(beyond) if self.config.align_heartbeats => Instant(next.0 - beyond),
+            Some(remainder) if self.config.align_heartbeats => Instant(next.0 - remainder),
             _ => next,
         }
     }
@@ -318,9 +319,9 @@ impl<P: Payload> Raft<P> {
     /// Returns whether a quorum has replied within the last `timeout`.
     pub(crate) fn has_quorum_since(&self, now: Instant, timeout: Duration) -> bool {
         self.lead.as_ref().is_some_and(|lead| {
-            let heard = lead.agreed(now, Instant(0), |peer| peer.acked_at);
-            let heard = heard.max(lead.awake_since);
-            now.since(heard) <= timeout
+            let last_ack = lead.agreed(now, Instant(0), |peer| peer.acked_at);
+            let last_ack = last_ack.max(lead.awake_since);
+            now.since(last_ack) <= timeout
         })
     }
 
@@ -356,8 +357,8 @@ impl<P: Payload> Raft<P> {
         let Some(lead) = &self.lead else { return Vec::new() };
         let now = lead.heartbeat_at;
         let timeout = self.config.election_timeout + self.config.heartbeat;
-        let present = lead.peers.iter().filter(|peer| peer.departing.is_none());
-        present.map(|peer| peer.status(now.since(peer.acked_at) <= timeout)).collect()
+        let current = lead.peers.iter().filter(|peer| peer.departing.is_none());
+        current.map(|peer| peer.status(now.since(peer.acked_at) <= timeout)).collect()
     }
 }
 

@@ -154,10 +154,10 @@ impl Progress {
             self.inflight.pop_front();
             self.inflight_bytes = self.inflight_bytes.saturating_sub(bytes);
         }
-        let news = index > self.matched;
+        let has_advanced = index > self.matched;
         self.matched = self.matched.max(index);
         self.next = self.next.max(self.matched.next());
-        news
+        has_advanced
     }
 
     pub(crate) fn replicate(&mut self) {

@@ -33,13 +33,13 @@ impl<P: Payload> Raft<P> {
         &mut self,
         now: Instant,
         payload: P,
-        least: StorageSpace,
+        space_min: StorageSpace,
     ) -> Result<LogId, Refused<P>> {
         let entry_data = EntryData::Command(payload);
         let id = LogId::new(self.term(), self.next_index());
         let entry = Entry { id, data: entry_data };
         let cost = entry.cost() as u64;
-        match self.may_propose(cost, least) {
+        match self.may_propose(cost, space_min) {
             Ok(()) => {
                 self.changed = true;
                 self.unquiesce(now);
@@ -54,11 +54,11 @@ impl<P: Payload> Raft<P> {
         }
     }
 
-    fn may_propose(&self, cost: u64, least: StorageSpace) -> Result<(), Reason> {
+    fn may_propose(&self, cost: u64, space_min: StorageSpace) -> Result<(), Reason> {
         self.may_lead()?;
         let uncommitted = self.uncommitted_cost();
         let max = self.config.max_uncommitted_bytes as u64;
-        if self.storage_space < least {
+        if self.storage_space < space_min {
             Err(Reason::StorageFull)
         } else if self.is_transferring() {
             Err(Reason::Transferring)

@@ -115,12 +115,12 @@ impl<P: Payload> Raft<P> {
         term: Term,
         body: &Body<P>,
     ) {
-        let of_leader = is_from_leader(body);
+        let is_leader_message = is_from_leader(body);
         let stays_quiescent = match body {
             Body::Quiesce { .. } => term == self.term(),
             Body::Quiet { .. } => true,
             Body::PreVote { .. } | Body::Vote { .. } => !self.knows(from),
-            _ => term < self.term() || !of_leader && !self.knows(from),
+            _ => term < self.term() || !is_leader_message && !self.knows(from),
         };
         if !stays_quiescent {
             self.unquiesce(now);
@@ -152,7 +152,7 @@ impl<P: Payload> Raft<P> {
             return false;
         };
         let (last, commit) = (self.log.last().index, self.commit);
-        let lately = self.config.heartbeat.saturating_mul(2);
+        let recent = self.config.heartbeat.saturating_mul(2);
         !self.quiesce_disabled
             && now.since(lead.busy_at) >= after
             && commit == last
@@ -161,7 +161,7 @@ impl<P: Payload> Raft<P> {
             && lead.transfer.is_none()
             && self.durability.is_idle(&self.log)
             && lead.peers.iter().all(|peer| {
-                peer.departing.is_none() && peer.has_log(last) && now.since(peer.acked_at) <= lately
+                peer.departing.is_none() && peer.has_log(last) && now.since(peer.acked_at) <= recent
             })
     }
 
@@ -225,14 +225,14 @@ impl<P: Payload> Raft<P> {
 
     pub(crate) fn on_quiet(&mut self, now: Instant, from: Member, session: Session, round: u64) {
         let Some(lead) = self.lead.as_mut() else { return };
-        let (latest, asked) = (lead.round, lead.asked_quiet);
+        let (latest, requested) = (lead.round, lead.asked_quiet);
         let Some(peer) = lead.peer_in_session(from, session) else { return };
         if round > latest {
             return self.dropped += 1;
         }
         peer.acked_at = now;
         peer.acked_round = peer.acked_round.max(round);
-        if round == asked {
+        if round == requested {
             peer.quiet_round = round;
         }
         self.confirm_reads();
@@ -249,10 +249,13 @@ impl<P: Payload> Raft<P> {
     }
 
     fn quiesce_if_all_quiet(&mut self, now: Instant) {
-        let may = self.may_quiesce(now);
+        let is_allowed = self.may_quiesce(now);
         let Some(lead) = &mut self.lead else { return };
-        let asked = lead.asked_quiet;
-        if asked > 0 && may && lead.peers.iter().all(|peer| peer.quiet_round == asked) {
+        let requested = lead.asked_quiet;
+        if requested > 0
+            && is_allowed
+            && lead.peers.iter().all(|peer| peer.quiet_round == requested)
+        {
             lead.asked_quiet = 0;
             // Drop the lease: another leader may be elected while this one is quiescent.
             lead.forget_rounds();

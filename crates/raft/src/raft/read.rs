@@ -110,10 +110,10 @@ impl<P: Payload> Raft<P> {
     }
 
     pub(crate) fn on_read_index(&mut self, from: Member, id: u64) {
-        let room = self.waiting_reads() < self.config.max_waiting_reads;
+        let has_room = self.waiting_reads() < self.config.max_waiting_reads;
         let known = self.knows(from);
         match &mut self.lead {
-            Some(lead) if room && known => lead.reads.waiting.push(Read::Remote { from, id }),
+            Some(lead) if has_room && known => lead.reads.waiting.push(Read::Remote { from, id }),
             _ => self.send(from, Body::ReadIndexReply { id, index: None }),
         }
     }
@@ -145,9 +145,9 @@ impl<P: Payload> Raft<P> {
         if let Some(lead) = &mut self.lead {
             let reads = &mut lead.reads;
             let spare = core::mem::take(&mut reads.spare);
-            let taken = core::mem::replace(&mut reads.waiting, spare);
-            reads.open += taken.len();
-            reads.rounds.push_back(Round { round, index, reads: taken });
+            let batch = core::mem::replace(&mut reads.waiting, spare);
+            reads.open += batch.len();
+            reads.rounds.push_back(Round { round, index, reads: batch });
         }
         self.confirm_reads();
     }
@@ -158,10 +158,10 @@ impl<P: Payload> Raft<P> {
         if lead.reads.rounds.is_empty() {
             return;
         }
-        let agreed = lead.agreed_round();
+        let confirmed = lead.agreed_round();
         while let Some(lead) = &mut self.lead
             && let Some(round) = lead.reads.rounds.front_mut()
-            && round.round <= agreed
+            && round.round <= confirmed
         {
             let index = round.index;
             let mut reads = core::mem::take(&mut round.reads);
@@ -247,8 +247,8 @@ impl<P: Payload> Raft<P> {
         if self.leader != Some(from) {
             return self.dropped += 1;
         }
-        let asked = self.forwarded.batches.iter().position(|batch| batch.id == id);
-        let Some(batch) = asked.and_then(|at| self.forwarded.batches.remove(at)) else { return };
+        let position = self.forwarded.batches.iter().position(|batch| batch.id == id);
+        let Some(batch) = position.and_then(|at| self.forwarded.batches.remove(at)) else { return };
         self.answer_forwarded(batch.tokens, index);
     }
 

@@ -50,8 +50,8 @@ impl<P: Payload> Raft<P> {
 
     /// Returns whether the peer needs an immediate commit message.
     fn has_commit_for(&self, peer: &Progress) -> bool {
-        let is_news = self.commit.min(peer.matched) > peer.commit_sent;
-        is_news && (!self.config.commits_can_wait || peer.commit_sent < peer.awaited)
+        let has_advanced = self.commit.min(peer.matched) > peer.commit_sent;
+        has_advanced && (!self.config.commits_can_wait || peer.commit_sent < peer.awaited)
     }
 
     /// Registers that a client on `node` is waiting for its replica to apply `index`. The leader
@@ -119,10 +119,10 @@ impl<P: Payload> Raft<P> {
             peer.reading = false;
             // Discard the entries if the peer's progress changed during the read.
             if matches!(peer.state, ProgressState::Replicate) && peer.next == from {
-                let ours = entries.first().is_some_and(|entry| entry.id.index == from)
+                let matches_log = entries.first().is_some_and(|entry| entry.id.index == from)
                     && entries.iter().all(|entry| self.log.contains(entry.id));
                 match self.log.term_at(from.prev()) {
-                    Some(term) if ours => {
+                    Some(term) if matches_log => {
                         let bytes = entries.iter().fold(0usize, |sum, entry| sum + entry.cost());
                         let prev = LogId::new(term, from.prev());
                         self.send_entries(peer, round, prev, entries, bytes);
@@ -156,8 +156,9 @@ impl<P: Payload> Raft<P> {
             }
             AppendResult::Rejected { prev, hint } => {
                 // Rejecting an acknowledged entry suggests that the follower lost its storage.
-                let is_denied = prev == peer.matched && hint.index < prev;
-                if is_denied && matches!(peer.state, ProgressState::Probe { waiting: Some(_) }) {
+                let rejects_acked = prev == peer.matched && hint.index < prev;
+                if rejects_acked && matches!(peer.state, ProgressState::Probe { waiting: Some(_) })
+                {
                     peer.denials = peer.denials.saturating_add(1);
                 }
                 // Ignore rejections of anything but the current probe or pipeline.
@@ -169,8 +170,8 @@ impl<P: Payload> Raft<P> {
                     };
                 if !stale {
                     // The logs can only match where our term is also at most the hint's.
-                    let agree = self.log.last_not_above(hint.index, hint.term).index;
-                    peer.probe(agree.next().min(prev));
+                    let match_bound = self.log.last_not_above(hint.index, hint.term).index;
+                    peer.probe(match_bound.next().min(prev));
                 }
             }
             AppendResult::Full => {
@@ -243,12 +244,12 @@ impl<P: Payload> Raft<P> {
             ProgressState::Snapshot(Some(transfer)) => index >= start.min(transfer.meta.id.index),
             ProgressState::Snapshot(None) => index >= start,
         };
-        let news = peer.matched(index);
+        let has_advanced = peer.matched(index);
         if resume {
             peer.replicate();
         }
         // Another copy of a committed entry cannot advance the commit index.
-        if news && index > self.commit {
+        if has_advanced && index > self.commit {
             self.advance_commit();
         }
     }
@@ -260,16 +261,16 @@ impl<P: Payload> Raft<P> {
             return;
         }
         let Some(lead) = &self.lead else { return };
-        let mut mine = self.durability.durable();
+        let mut local = self.durability.durable();
         if injected(InjectedBug::LeaderCountsUnsynced) {
-            mine = self.log.last().index;
+            local = self.log.last().index;
         }
-        let agreed = lead.agreed(mine, self.commit, |peer| peer.matched);
+        let quorum_index = lead.agreed(local, self.commit, |peer| peer.matched);
         // Only entries of the current term count towards commitment; an older entry on a majority
         // can still be overwritten (§5.4.2, Figure 8).
-        let own = agreed >= lead.term_start || injected(InjectedBug::CommitOlderTerm);
-        if agreed > self.commit && own {
-            self.commit_to(agreed);
+        let is_own_term = quorum_index >= lead.term_start || injected(InjectedBug::CommitOlderTerm);
+        if quorum_index > self.commit && is_own_term {
+            self.commit_to(quorum_index);
         }
     }
 }

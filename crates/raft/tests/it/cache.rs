@@ -25,7 +25,7 @@ fn lines<'a>(cluster: &'a Cluster, part: &str) -> Vec<&'a str> {
 
 /// Durable, applied entries are evicted from memory but remain part of the log.
 #[test]
-fn what_is_applied_leaves_the_memory() {
+fn applied_entries_are_evicted() {
     let mut cluster = behind();
     let status = cluster.status(1);
     assert_eq!((status.first, status.cached_bytes), (Index(1), 0));
@@ -40,7 +40,7 @@ fn what_is_applied_leaves_the_memory() {
 /// A lagging follower is served from disk in batches, then from memory. No snapshot is sent, and no
 /// entry is read twice.
 #[test]
-fn a_lagging_follower_is_served_from_the_disk() {
+fn lagging_follower_is_served_from_disk() {
     let mut cluster = behind();
     cluster.trace.clear();
     cluster.run_all(ms(200));
@@ -63,7 +63,7 @@ fn a_lagging_follower_is_served_from_the_disk() {
 
 /// A new leader's probes carry no evicted entries, so they need no disk reads.
 #[test]
-fn a_new_leader_probes_without_reading() {
+fn new_leader_probes_without_disk_reads() {
     let mut cluster = behind();
     cluster.crash_node(1);
     cluster.start_node(1);
@@ -78,7 +78,7 @@ fn a_new_leader_probes_without_reading() {
 
 /// If entries cannot be read, the leader sends a snapshot that covers them.
 #[test]
-fn a_snapshot_takes_the_place_of_what_cannot_be_read() {
+fn unreadable_entries_fall_back_to_snapshot() {
     let mut cluster = behind();
     cluster.auto.readable = false;
     cluster.trace.clear();
@@ -92,7 +92,7 @@ fn a_snapshot_takes_the_place_of_what_cannot_be_read() {
 /// If the entries are compacted during the read, the result is discarded and the follower gets a
 /// snapshot.
 #[test]
-fn what_was_compacted_while_it_was_read() {
+fn compaction_during_read_falls_back_to_snapshot() {
     let mut cluster = behind();
     cluster.compact(1);
     cluster.trace.clear();

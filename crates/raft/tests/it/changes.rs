@@ -13,7 +13,7 @@ fn five(voters: &[u64]) -> Cluster {
 
 /// A group's first entry is its configuration, so that joining replicas find it in the log.
 #[test]
-fn the_first_entry_is_the_initial_configuration() {
+fn first_entry_is_initial_configuration() {
     let mut cluster = five(&[1, 2, 3]);
     assert_eq!(cluster.status(1).membership_id, log_id(1, 1));
     assert_eq!(*cluster.status(1).membership, membership(&[1, 2, 3], &[]));
@@ -21,13 +21,13 @@ fn the_first_entry_is_the_initial_configuration() {
 
 /// §6: a change of voters goes through a joint configuration, which is left automatically.
 #[test]
-fn voters_change_through_a_joint_configuration() {
+fn voter_change_uses_joint_consensus() {
     let mut cluster = five(&[1, 2, 3]);
     let id = cluster.change(1, &[1, 4, 5], &[]);
     let joint = cluster.status(1).membership;
     assert_eq!(joint.voters, [n(1), n(4), n(5)]);
     assert_eq!(joint.outgoing, [n(1), n(2), n(3)]);
-    assert_eq!(cluster.status(1).membership_id, id, "it is in effect when it is appended");
+    assert_eq!(cluster.status(1).membership_id, id, "effective on append");
     cluster.run_all(ms(300));
     assert_eq!(*cluster.status(1).membership, membership(&[1, 4, 5], &[]));
     cluster.propose(1, "a");
@@ -37,14 +37,15 @@ fn voters_change_through_a_joint_configuration() {
 
 /// §6: commits in a joint configuration need both majorities.
 #[test]
-fn a_joint_configuration_needs_both_majorities() {
-    for away in [[2, 3], [4, 5]] {
+fn joint_commit_needs_both_majorities() {
+    for unreachable_nodes in [[2, 3], [4, 5]] {
         let mut cluster = five(&[1, 2, 3]);
         cluster.change(1, &[1, 4, 5], &[]);
-        let lost =
-            |from: Member, to: Member| away.contains(&from.node.0) || away.contains(&to.node.0);
+        let lost = |from: Member, to: Member| {
+            unreachable_nodes.contains(&from.node.0) || unreachable_nodes.contains(&to.node.0)
+        };
         cluster.run(ms(130), lost);
-        assert_eq!(cluster.status(1).commit, Index(1), "without {away:?}");
+        assert_eq!(cluster.status(1).commit, Index(1), "without {unreachable_nodes:?}");
         cluster.run_all(ms(600));
         let leader = cluster.leader().unwrap().node.0;
         assert!(!cluster.status(leader).membership.is_joint());
@@ -53,7 +54,7 @@ fn a_joint_configuration_needs_both_majorities() {
 
 /// Pre-votes and votes in a joint configuration need both majorities.
 #[test]
-fn an_election_in_a_joint_configuration_needs_both_majorities() {
+fn joint_election_needs_both_majorities() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.change(1, &[1, 4, 5], &[]);
     cluster.deliver(|from, _| from.node.0 != 1);
@@ -67,7 +68,7 @@ fn an_election_in_a_joint_configuration_needs_both_majorities() {
 
 /// Check-quorum in a joint configuration needs both majorities.
 #[test]
-fn a_leader_needs_both_majorities_to_stay() {
+fn joint_check_quorum_needs_both_majorities() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.change(1, &[1, 4, 5], &[]);
     cluster.run(ms(400), |from, to| from.node.0 >= 4 || to.node.0 >= 4);
@@ -76,7 +77,7 @@ fn a_leader_needs_both_majorities_to_stay() {
 
 /// Truncating a configuration entry restores the previous configuration.
 #[test]
-fn a_truncated_configuration_is_rolled_back() {
+fn truncated_configuration_is_rolled_back() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.run_all(ms(100));
     cluster.change(1, &[1, 4, 5], &[]);
@@ -91,7 +92,7 @@ fn a_truncated_configuration_is_rolled_back() {
 
 /// A new leader completes its predecessor's membership change.
 #[test]
-fn a_new_leader_leaves_the_joint_configuration() {
+fn new_leader_leaves_joint_configuration() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.change(1, &[2, 3, 4], &[]);
     cluster.deliver(|from, to| from.node.0 != 1 && to.node.0 == 1);
@@ -104,7 +105,7 @@ fn a_new_leader_leaves_the_joint_configuration() {
 /// Thesis errata: a change is refused while another is in progress, if it names the wrong
 /// predecessor, or before the leader has committed an entry in its term.
 #[test]
-fn a_change_is_refused_unless_it_is_its_turn() {
+fn rejects_change_with_unmet_preconditions() {
     let mut cluster = five(&[1, 2, 3]);
     let now = cluster.now;
     let current = cluster.status(1).membership_id;
@@ -129,20 +130,21 @@ fn a_change_is_refused_unless_it_is_its_turn() {
 
 /// A node hosts at most one replica of a group.
 #[test]
-fn a_node_is_named_once() {
+fn rejects_duplicate_node() {
     let mut cluster = five(&[1, 2, 3]);
-    let again = Member { replica: ReplicaId(2), ..n(2) };
+    let duplicate = Member { replica: ReplicaId(2), ..n(2) };
     let (now, current) = (cluster.now, cluster.status(1).membership_id);
-    let voters = vec![n(1), n(2), again];
+    let voters = vec![n(1), n(2), duplicate];
     let refused = cluster.raft(1).change_membership(now, voters, vec![], current);
     assert_eq!(refused, Err(ChangeError::Malformed));
-    let refused = cluster.raft(1).change_membership(now, vec![n(1), n(2)], vec![again], current);
+    let refused =
+        cluster.raft(1).change_membership(now, vec![n(1), n(2)], vec![duplicate], current);
     assert_eq!(refused, Err(ChangeError::Malformed));
 }
 
 /// Thesis §4.2.1: a learner receives the log, counts towards no quorum, and never campaigns.
 #[test]
-fn a_learner_learns_and_does_not_count() {
+fn learner_replicates_without_voting() {
     let mut cluster = Cluster::with(&[1, 2, 3], &[1, 2], |_| {});
     cluster.elect(1);
     cluster.change(1, &[1, 2], &[3]);
@@ -160,7 +162,7 @@ fn a_learner_learns_and_does_not_count() {
 
 /// A change that only affects learners takes one entry and no joint configuration.
 #[test]
-fn learners_change_without_a_joint_configuration() {
+fn learner_change_skips_joint_consensus() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.change(1, &[1, 2, 3], &[4, 5]);
     assert!(!cluster.status(1).membership.is_joint());
@@ -173,7 +175,7 @@ fn learners_change_without_a_joint_configuration() {
 
 /// Voters can be demoted, and learners promoted.
 #[test]
-fn members_change_sides() {
+fn promotes_and_demotes_members() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.change(1, &[1, 2, 3], &[4]);
     cluster.run_all(ms(100));
@@ -186,7 +188,7 @@ fn members_change_sides() {
 
 /// A removed follower learns of its removal and stops sending messages.
 #[test]
-fn a_removed_follower_learns_of_it() {
+fn removed_follower_stops() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.change(1, &[1, 2], &[]);
     cluster.run_all(ms(100));
@@ -201,16 +203,16 @@ fn a_removed_follower_learns_of_it() {
 /// §6: a removed leader steps down exactly when the new configuration commits, and a successor
 /// takes over immediately.
 #[test]
-fn a_removed_leader_steps_down_when_its_removal_is_committed() {
+fn removed_leader_steps_down_on_commit() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.run_all(ms(50));
-    let before = cluster.now;
+    let start = cluster.now;
     cluster.change(1, &[2, 3], &[]);
     assert_eq!(cluster.raft(1).role(), Role::Leader);
     cluster.deliver_all();
     assert!(cluster.node(1).tombstone);
     assert_eq!(cluster.raft(1).role(), Role::Removed);
-    assert_eq!(cluster.now, before);
+    assert_eq!(cluster.now, start);
     assert!(cluster.leader().is_some_and(|leader| leader != n(1)));
     let leader = cluster.leader().unwrap().node.0;
     cluster.propose(leader, "a");
@@ -221,7 +223,7 @@ fn a_removed_leader_steps_down_when_its_removal_is_committed() {
 /// Thesis §4.2.2: a removed replica campaigns until it knows that its removal is committed, since
 /// it may have the only sufficiently up-to-date log.
 #[test]
-fn a_replica_on_its_way_out_may_have_to_lead() {
+fn removed_replica_may_campaign_until_commit() {
     let mut cluster = Cluster::with(&[1, 2, 3], &[1, 2], |_| {});
     cluster.elect(1);
     cluster.change(1, &[1, 3], &[]);
@@ -250,25 +252,25 @@ fn a_replica_on_its_way_out_may_have_to_lead() {
     cluster.node(1).disk.entries.truncate(2);
     cluster.start_node(1);
     cluster.run_all(ms(2000));
-    let leader = cluster.leader().expect("2 has to lead once more");
+    let leader = cluster.leader().expect("node 2 is elected again");
     assert_eq!(*cluster.status(leader.node.0).membership, membership(&[1, 3], &[]));
 }
 
 /// An acknowledgement from before a member was removed and added again is ignored.
 #[test]
-fn an_old_sessions_acknowledgement_counts_for_nothing() {
+fn ignores_ack_from_old_session() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.change(1, &[1, 2, 3], &[4]);
     cluster.deliver_all();
     let session = session_of(&mut cluster, 4);
     cluster.change(1, &[1, 2, 3], &[]);
     cluster.run_all(ms(100));
-    let at = cluster.at(n(4));
-    cluster.crash(at);
+    let index = cluster.at(n(4));
+    cluster.crash(index);
     // Simulate a driver that wrongly reuses the replica id.
-    cluster.nodes[at].disk = Default::default();
-    cluster.nodes[at].machine = Default::default();
-    cluster.nodes[at].tombstone = false;
+    cluster.nodes[index].disk = Default::default();
+    cluster.nodes[index].machine = Default::default();
+    cluster.nodes[index].tombstone = false;
     cluster.change(1, &[1, 2, 3], &[4]);
     cluster.net.clear();
     let last = cluster.status(1).last.index;
@@ -294,7 +296,7 @@ fn session_of(cluster: &mut Cluster, node: u64) -> u64 {
 /// A node with a wiped data directory is a different member. Its votes do not count, and it ignores
 /// messages addressed to the old member.
 #[test]
-fn an_emptied_directory_does_not_vote() {
+fn wiped_node_does_not_vote() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     for _ in 0..3 {
@@ -316,7 +318,7 @@ fn an_emptied_directory_does_not_vote() {
 /// A lagging replica accepts a leader that is not in its configuration, since it may have joined
 /// later.
 #[test]
-fn a_leader_may_be_unknown() {
+fn accepts_leader_outside_configuration() {
     let mut cluster = five(&[1, 2, 3]);
     cluster.crash_node(3);
     cluster.change(1, &[3, 4, 5], &[]);

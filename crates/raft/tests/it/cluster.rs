@@ -93,8 +93,8 @@ impl Cluster {
 
     pub fn seed(mut self, seed: u64) -> Self {
         self.seed = seed;
-        for at in 0..self.nodes.len() {
-            self.start(at);
+        for position in 0..self.nodes.len() {
+            self.start(position);
         }
         self
     }
@@ -132,17 +132,17 @@ impl Cluster {
     }
 
     pub fn node(&mut self, node: u64) -> &mut Node {
-        let at = self.at(n(node));
-        &mut self.nodes[at]
+        let position = self.at(n(node));
+        &mut self.nodes[position]
     }
 
     pub fn raft(&mut self, node: u64) -> &mut Core {
-        self.node(node).raft.as_mut().expect("it is down")
+        self.node(node).raft.as_mut().expect("the replica is running")
     }
 
-    pub fn start(&mut self, at: usize) {
+    pub fn start(&mut self, position: usize) {
         let now = self.now;
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[position];
         if node.tombstone {
             return;
         }
@@ -150,12 +150,12 @@ impl Cluster {
         node.starts += 1;
         let seed = self.seed.wrapping_mul(1_000_003) ^ (node.me.node.0 << 32) ^ node.starts;
         let raft = Raft::new(node.config.clone(), recovered, seed, now);
-        node.raft = Some(raft.expect("what is on the disk is sound"));
-        self.drain(at);
+        node.raft = Some(raft.expect("the stored state is valid"));
+        self.drain(position);
     }
 
-    pub fn crash(&mut self, at: usize) {
-        let node = &mut self.nodes[at];
+    pub fn crash(&mut self, position: usize) {
+        let node = &mut self.nodes[position];
         node.raft = None;
         node.unsynced.clear();
         node.snapshot = None;
@@ -175,25 +175,25 @@ impl Cluster {
     pub fn propose(&mut self, node: u64, command: &str) -> LogId {
         let now = self.now;
         let id = self.raft(node).propose(now, command.into()).expect("refused");
-        let at = self.at(n(node));
-        self.drain(at);
+        let position = self.at(n(node));
+        self.drain(position);
         id
     }
 
     /// Drains and executes a replica's outputs.
-    pub fn drain(&mut self, at: usize) {
-        self.invariants.check(&self.nodes, at);
+    pub fn drain(&mut self, position: usize) {
+        self.invariants.check(&self.nodes, position);
         loop {
-            let Some(raft) = self.nodes[at].raft.as_mut() else { return };
+            let Some(raft) = self.nodes[position].raft.as_mut() else { return };
             let Some(output) = raft.poll(self.now) else { break };
-            self.carry_out(at, output);
+            self.carry_out(position, output);
         }
-        self.invariants.check(&self.nodes, at);
+        self.invariants.check(&self.nodes, position);
     }
 
-    fn carry_out(&mut self, at: usize, output: Output<Vec<u8>>) {
+    fn carry_out(&mut self, position: usize, output: Output<Vec<u8>>) {
         let now = self.now;
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[position];
         let Some(raft) = node.raft.as_mut() else { return };
         let name = show::member(node.me);
         match output {
@@ -206,7 +206,7 @@ impl Cluster {
                 self.invariants.written(raft, &batch);
                 node.unsynced.push_back(batch);
                 if self.auto.persist {
-                    self.persist(at, usize::MAX);
+                    self.persist(position, usize::MAX);
                 }
             }
             Output::Apply(entries) => {
@@ -245,7 +245,7 @@ impl Cluster {
             Output::BuildSnapshot => {
                 self.trace.push(format!("{name} builds a snapshot"));
                 if self.auto.snapshots {
-                    self.build_snapshot(at);
+                    self.build_snapshot(position);
                 }
             }
             Output::ReadChunk { to, meta, offset, max } => {
@@ -260,7 +260,7 @@ impl Cluster {
             }
             Output::WriteChunk { meta, offset, data } => {
                 node.staged.truncate(offset as usize);
-                assert_eq!(node.staged.len(), offset as usize, "a hole in the snapshot");
+                assert_eq!(node.staged.len(), offset as usize, "gap in the snapshot");
                 node.staged.extend_from_slice(&data);
                 raft.chunk_written(now, &meta, node.staged.len() as u64);
             }
@@ -268,7 +268,7 @@ impl Cluster {
                 self.trace.push(format!("{name} installs snapshot {}", meta.id));
                 let state = State::from_bytes(&node.staged);
                 let ok = hash(&node.staged) == meta.hash;
-                assert!(ok, "the snapshot was put together wrongly");
+                assert!(ok, "snapshot hash mismatch");
                 assert_eq!(state.index, meta.id.index.0);
                 self.invariants.installed(state);
                 node.machine.state = state;
@@ -291,9 +291,9 @@ impl Cluster {
     }
 
     /// Syncs up to `count` batches.
-    pub fn persist(&mut self, at: usize, count: usize) {
+    pub fn persist(&mut self, position: usize, count: usize) {
         let now = self.now;
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[position];
         let count = count.min(node.unsynced.len());
         let mut batches: Vec<_> =
             node.unsynced.drain(..count).map(|batch| (GroupId(1), batch)).collect();
@@ -308,14 +308,14 @@ impl Cluster {
     }
 
     pub fn persist_all(&mut self, node: u64) {
-        let at = self.at(n(node));
-        self.persist(at, usize::MAX);
-        self.drain(at);
+        let position = self.at(n(node));
+        self.persist(position, usize::MAX);
+        self.drain(position);
     }
 
-    pub fn build_snapshot(&mut self, at: usize) {
+    pub fn build_snapshot(&mut self, position: usize) {
         let now = self.now;
-        let node = &mut self.nodes[at];
+        let node = &mut self.nodes[position];
         let Some(raft) = node.raft.as_mut() else { return };
         let index = Index(node.machine.state.index);
         let known = raft.membership_at(index).zip(raft.term_at(index));
@@ -336,12 +336,12 @@ impl Cluster {
 
     /// Persists the applied state and compacts the log up to it.
     pub fn compact(&mut self, node: u64) {
-        let at = self.at(n(node));
-        self.compact_at(at);
+        let position = self.at(n(node));
+        self.compact_at(position);
     }
 
-    pub fn compact_at(&mut self, at: usize) {
-        let node = &mut self.nodes[at];
+    pub fn compact_at(&mut self, position: usize) {
+        let node = &mut self.nodes[position];
         let Some(raft) = node.raft.as_mut() else { return };
         // An installed snapshot becomes durable only together with the new log base.
         if node.machine.installed.is_none_or(|state| state.index <= node.machine.flushed.index) {
@@ -349,21 +349,21 @@ impl Cluster {
         }
         let upto = node.machine.flushed.index.min(raft.status().applied.0);
         raft.compact(Index(upto));
-        self.drain(at);
+        self.drain(position);
     }
 
     /// Delivers the message at this position in the queue.
-    pub fn deliver_at(&mut self, place: usize) {
-        let Some(message) = self.net.remove(place) else { return };
+    pub fn deliver_at(&mut self, index: usize) {
+        let Some(message) = self.net.remove(index) else { return };
         // A node may have had several replicas. If the recipient is not running, deliver to the
         // latest one.
         let runs = |node: &Node| node.me == message.to && node.raft.is_some();
         let exact = self.nodes.iter().position(runs);
         let latest = self.nodes.iter().rposition(|node| node.me.node == message.to.node);
-        let Some(at) = exact.or(latest) else { return };
-        if let Some(raft) = self.nodes[at].raft.as_mut() {
+        let Some(position) = exact.or(latest) else { return };
+        if let Some(raft) = self.nodes[position].raft.as_mut() {
             raft.receive(self.now, message);
-            self.drain(at);
+            self.drain(position);
         }
     }
 
@@ -377,7 +377,7 @@ impl Cluster {
                 self.deliver_at(0);
             }
         }
-        panic!("messages without end");
+        panic!("the network never drains");
     }
 
     pub fn deliver_all(&mut self) {
@@ -391,8 +391,8 @@ impl Cluster {
         self.watch(&lost);
         while let Some(next) = self.next_deadline().filter(|&next| next <= end) {
             self.now = self.now.max(next);
-            for at in 0..self.nodes.len() {
-                self.tick_at(at);
+            for position in 0..self.nodes.len() {
+                self.tick_at(position);
             }
             self.deliver(&lost);
             self.watch(&lost);
@@ -402,20 +402,22 @@ impl Cluster {
 
     /// Acts as the driver's failure detector: reports silent and restarted nodes to the replicas.
     pub fn watch(&mut self, lost: impl Fn(Member, Member) -> bool) {
-        for at in 0..self.nodes.len() {
-            let me = self.nodes[at].me;
-            let Some(leader) = self.nodes[at].raft.as_ref().and_then(Raft::leader) else {
+        for position in 0..self.nodes.len() {
+            let me = self.nodes[position].me;
+            let Some(leader) = self.nodes[position].raft.as_ref().and_then(Raft::leader) else {
                 continue;
             };
-            let Some(other) = self.nodes.iter().find(|node| node.me == leader) else { continue };
-            let known = self.lives.insert((me.node, leader.node), other.starts);
-            let anew = known.is_some_and(|life| life != other.starts);
-            if me != leader && (other.raft.is_none() || anew || lost(leader, me)) {
+            let Some(leader_node) = self.nodes.iter().find(|node| node.me == leader) else {
+                continue;
+            };
+            let known = self.lives.insert((me.node, leader.node), leader_node.starts);
+            let has_restarted = known.is_some_and(|boots| boots != leader_node.starts);
+            if me != leader && (leader_node.raft.is_none() || has_restarted || lost(leader, me)) {
                 let now = self.now;
-                if let Some(raft) = self.nodes[at].raft.as_mut() {
+                if let Some(raft) = self.nodes[position].raft.as_mut() {
                     raft.peer_down(now, leader);
                 }
-                self.drain(at);
+                self.drain(position);
             }
         }
     }
@@ -431,10 +433,10 @@ impl Cluster {
                 self.deliver_at(0);
             } else if let Some(next) = self.next_deadline() {
                 self.now = self.now.max(next);
-                (0..self.nodes.len()).for_each(|at| self.tick_at(at));
+                (0..self.nodes.len()).for_each(|position| self.tick_at(position));
             }
         }
-        panic!("there never was {text}");
+        panic!("no trace line ends with {text}");
     }
 
     pub fn run_all(&mut self, time: Duration) {
@@ -445,20 +447,20 @@ impl Cluster {
         self.nodes.iter().filter_map(|node| node.raft.as_ref()).map(deadline).min()
     }
 
-    pub fn tick_at(&mut self, at: usize) {
-        if let Some(raft) = self.nodes[at].raft.as_mut()
+    pub fn tick_at(&mut self, position: usize) {
+        if let Some(raft) = self.nodes[position].raft.as_mut()
             && raft.next_deadline() <= self.now
         {
             raft.tick(self.now);
-            self.drain(at);
+            self.drain(position);
         }
     }
 
     /// Fires the election timeout of this node only. Does not deliver messages.
     pub fn time_out(&mut self, node: u64) {
-        let at = self.at(n(node));
+        let position = self.at(n(node));
         self.now = self.now.max(self.raft(node).next_deadline());
-        self.tick_at(at);
+        self.tick_at(position);
     }
 
     /// Elects this node as the leader.
@@ -503,8 +505,8 @@ impl Cluster {
         let waiting = self.net.len();
         let now = self.now;
         self.raft(to).receive(now, message);
-        let at = self.at(n(to));
-        self.drain(at);
+        let position = self.at(n(to));
+        self.drain(position);
         self.net.split_off(waiting).into()
     }
 
@@ -519,8 +521,8 @@ impl Cluster {
         let now = self.now;
         self.raft(node).read(now, token).expect("refused");
         self.invariants.read_asked(token);
-        let at = self.at(n(node));
-        self.drain(at);
+        let position = self.at(n(node));
+        self.drain(position);
     }
 
     pub fn status(&mut self, node: u64) -> Status {
@@ -528,13 +530,13 @@ impl Cluster {
     }
 
     pub fn crash_node(&mut self, node: u64) {
-        let at = self.at(n(node));
-        self.crash(at);
+        let position = self.at(n(node));
+        self.crash(position);
     }
 
     pub fn start_node(&mut self, node: u64) {
-        let at = self.at(n(node));
-        self.start(at);
+        let position = self.at(n(node));
+        self.start(position);
     }
 
     pub fn change(&mut self, node: u64, voters: &[u64], learners: &[u64]) -> LogId {
@@ -543,8 +545,8 @@ impl Cluster {
         let members = |nodes: &[u64]| nodes.iter().map(|&node| n(node)).collect::<Vec<_>>();
         let (voters, learners) = (members(voters), members(learners));
         let id = self.raft(node).change_membership(now, voters, learners, replaces);
-        let at = self.at(n(node));
-        self.drain(at);
+        let position = self.at(n(node));
+        self.drain(position);
         id.expect("refused")
     }
 

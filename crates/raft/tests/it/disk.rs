@@ -37,7 +37,7 @@ impl Disk {
 
     fn write(&mut self, batch: &WriteBatch<Vec<u8>>) {
         if let Some(hard_state) = batch.hard_state() {
-            assert!(hard_state.term >= self.hard_state.term, "the term went back");
+            assert!(hard_state.term >= self.hard_state.term, "the term decreased");
             if hard_state.term == self.hard_state.term && self.hard_state.vote.is_some() {
                 assert_eq!(hard_state.vote, self.hard_state.vote, "two votes in one term");
             }
@@ -55,7 +55,7 @@ impl Disk {
             }
         }
         for entry in batch.entries() {
-            assert_eq!(entry.id.index, self.last().index.next(), "a hole in the log on disk");
+            assert_eq!(entry.id.index, self.last().index.next(), "gap in the stored log");
             self.entries.push_back(entry.clone());
         }
     }
@@ -110,7 +110,8 @@ impl State {
     }
 
     pub fn from_bytes(bytes: &[u8]) -> Self {
-        let number = |at: usize| u64::from_le_bytes(bytes[at * 8..at * 8 + 8].try_into().unwrap());
+        let number =
+            |index: usize| u64::from_le_bytes(bytes[index * 8..index * 8 + 8].try_into().unwrap());
         Self { index: number(0), commands: number(1), hash: number(2) }
     }
 }
@@ -130,8 +131,8 @@ impl Machine {
     pub fn log_written(&mut self, disk: &Disk) {
         let base = disk.base_id().index.0;
         if base > self.flushed.index {
-            let installed = self.installed.expect("the log starts after what is flushed");
-            assert!(installed.index >= base, "the log starts after what is installed");
+            let installed = self.installed.expect("the base is past the flushed state");
+            assert!(installed.index >= base, "the base is past the installed state");
             self.flushed = installed;
         }
     }

@@ -17,7 +17,7 @@ fn append(prev: (u64, u64), entries: Vec<Entry<Vec<u8>>>) -> Body<Vec<u8>> {
 /// Thesis §10.2.1: the leader writes in parallel with its followers, which can form a quorum
 /// without it.
 #[test]
-fn an_entry_commits_without_the_leaders_disk() {
+fn commits_without_leader_sync() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.auto.persist = false;
@@ -27,14 +27,14 @@ fn an_entry_commits_without_the_leaders_disk() {
     cluster.persist_all(3);
     cluster.deliver_all();
     assert_eq!(cluster.status(1).commit, Index(2));
-    assert_eq!(cluster.commands()[0], 0, "but is applied only where it is durable");
+    assert_eq!(cluster.commands()[0], 0, "applied only where durable");
     cluster.persist_all(1);
     assert_eq!(cluster.commands(), [1, 1, 1]);
 }
 
 /// The leader counts towards the quorum only once its own write is durable.
 #[test]
-fn a_leader_counts_itself_on_its_receipt() {
+fn leader_counts_itself_after_sync() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.auto.persist = false;
@@ -49,7 +49,7 @@ fn a_leader_counts_itself_on_its_receipt() {
 
 /// A single-node group also commits an entry only once it is durable.
 #[test]
-fn a_group_of_one_commits_on_its_receipt() {
+fn single_node_commits_after_sync() {
     let mut cluster = Cluster::new(&[1]);
     cluster.elect(1);
     cluster.auto.persist = false;
@@ -61,7 +61,7 @@ fn a_group_of_one_commits_on_its_receipt() {
 
 /// Figure 2: an append is acknowledged once its entries and the term are durable.
 #[test]
-fn an_append_is_acknowledged_when_it_is_durable() {
+fn append_is_acked_after_sync() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.auto.persist = false;
@@ -79,7 +79,7 @@ fn an_append_is_acknowledged_when_it_is_durable() {
 
 /// Entries that are already durable are acknowledged immediately, without another write.
 #[test]
-fn a_repeated_append_is_acknowledged_at_once() {
+fn duplicate_append_is_acked_immediately() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.auto.persist = false;
@@ -88,7 +88,7 @@ fn a_repeated_append_is_acknowledged_at_once() {
 
 /// Receipts may arrive in any order. Each takes effect once all earlier ones have arrived.
 #[test]
-fn receipts_out_of_order_are_merged() {
+fn accepts_receipts_out_of_order() {
     let mut cluster = Cluster::new(&[1]);
     cluster.elect(1);
     cluster.auto.persist = false;
@@ -111,7 +111,7 @@ fn receipts_out_of_order_are_merged() {
 
 /// A receipt from another replica, or from before a restart, is ignored.
 #[test]
-fn a_foreign_receipt_proves_nothing() {
+fn ignores_foreign_receipt() {
     let mut cluster = Cluster::new(&[1]);
     cluster.elect(1);
     cluster.auto.persist = false;
@@ -131,16 +131,16 @@ fn a_foreign_receipt_proves_nothing() {
 /// is being written when entry 2 of term 2 replaces it, and the first receipt must not acknowledge
 /// the second entry.
 #[test]
-fn a_receipt_proves_only_what_is_still_in_the_log() {
+fn receipt_excludes_truncated_entries() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.auto.persist = false;
     cluster.inject(1, 2, 1, append((1, 1), vec![command(2, 1), command(3, 1)]));
     cluster.inject(3, 2, 2, append((1, 1), vec![command(2, 2)]));
     cluster.net.clear();
-    let at = cluster.at(n(2));
-    cluster.persist(at, 1);
-    cluster.drain(at);
+    let position = cluster.at(n(2));
+    cluster.persist(position, 1);
+    cluster.drain(position);
     assert_eq!(cluster.status(2).durable, Index(1));
     assert!(cluster.waiting(2, 3).is_empty());
     cluster.persist_all(2);
@@ -150,7 +150,7 @@ fn a_receipt_proves_only_what_is_still_in_the_log() {
 
 /// After a failed write, the leader asks a successor to campaign, steps down, and stops.
 #[test]
-fn a_failed_write_is_the_end() {
+fn write_failure_stops_replica() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.node(1).disk.broken = true;
@@ -163,14 +163,14 @@ fn a_failed_write_is_the_end() {
     assert_eq!(refused.reason, Reason::Faulted);
     cluster.deliver_all();
     assert_eq!(cluster.now, now, "no time has passed");
-    assert!(cluster.leader().is_some_and(|leader| leader != n(1)), "and another leads");
+    assert!(cluster.leader().is_some_and(|leader| leader != n(1)), "a successor was elected");
     let vote = Body::Vote { last: log_id(9, 9), transfer: true };
     assert!(cluster.inject(2, 1, 9, vote).is_empty());
 }
 
 /// A leader with a stalled disk steps down, and a successor takes over immediately.
 #[test]
-fn a_leader_with_a_stalled_disk_steps_down() {
+fn leader_with_stalled_disk_steps_down() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.auto.persist = false;
@@ -196,7 +196,7 @@ fn a_leader_with_a_stalled_disk_steps_down() {
 
 /// A single dead or slow follower does not delay commits.
 #[test]
-fn a_dead_follower_delays_nobody() {
+fn dead_follower_does_not_delay_commits() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.crash_node(3);

@@ -23,7 +23,7 @@ fn vote(index: u64, term: u64) -> Body<Vec<u8>> {
 
 /// §5.2: servers start as followers, and elect a leader if there is none.
 #[test]
-fn a_leader_is_elected() {
+fn elects_leader() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     assert!((1..=3).all(|node| cluster.raft(node).role() == Role::Follower));
     cluster.run_all(ms(500));
@@ -32,7 +32,7 @@ fn a_leader_is_elected() {
 
 /// §5.2: a single-node group elects itself once its own vote is durable.
 #[test]
-fn a_group_of_one_elects_itself_when_its_vote_is_durable() {
+fn single_node_elects_itself_after_sync() {
     let mut cluster = Cluster::new(&[1]);
     cluster.auto.persist = false;
     cluster.time_out(1);
@@ -43,7 +43,7 @@ fn a_group_of_one_elects_itself_when_its_vote_is_durable() {
 
 /// §5.1: a replica in any role adopts a higher term and becomes a follower.
 #[test]
-fn a_later_term_makes_a_follower_of_everyone() {
+fn higher_term_forces_follower() {
     for role in [Role::Follower, Role::Candidate, Role::Leader] {
         let mut cluster = Cluster::new(&[1, 2, 3]);
         match role {
@@ -77,7 +77,7 @@ fn a_later_term_makes_a_follower_of_everyone() {
 
 /// §5.1: a request with a stale term is rejected, and its sender learns the newer term.
 #[test]
-fn an_old_leader_is_told_that_it_is_one() {
+fn stale_leader_learns_new_term() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     let entries = vec![].into();
@@ -88,12 +88,16 @@ fn an_old_leader_is_told_that_it_is_one() {
 
 /// §5.2: a replica votes once per term, first come, first served, even across a crash.
 #[test]
-fn a_vote_is_given_once_per_term() {
+fn votes_once_per_term() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.now = cluster.now + ms(200);
     assert_eq!(granted(&cluster.inject(2, 1, 5, vote(0, 0))), [true]);
     assert_eq!(granted(&cluster.inject(3, 1, 5, vote(9, 4))), [false]);
-    assert_eq!(granted(&cluster.inject(2, 1, 5, vote(0, 0))), [true], "it may be asked again");
+    assert_eq!(
+        granted(&cluster.inject(2, 1, 5, vote(0, 0))),
+        [true],
+        "a repeated request is granted"
+    );
     cluster.crash_node(1);
     cluster.start_node(1);
     cluster.now = cluster.now + ms(200);
@@ -103,7 +107,7 @@ fn a_vote_is_given_once_per_term() {
 
 /// Figure 2, "updated on stable storage before responding": a vote is sent only once it is durable.
 #[test]
-fn a_granted_vote_leaves_when_it_is_durable() {
+fn vote_is_sent_after_sync() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.now = cluster.now + ms(200);
     cluster.auto.persist = false;
@@ -114,7 +118,7 @@ fn a_granted_vote_leaves_when_it_is_durable() {
 
 /// Vote requests assert the candidate's term and its own vote, so they also wait for the write.
 #[test]
-fn a_candidate_asks_when_its_own_vote_is_durable() {
+fn vote_requests_are_sent_after_sync() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.now = cluster.now + ms(200);
     cluster.auto.persist = false;
@@ -129,7 +133,7 @@ fn a_candidate_asks_when_its_own_vote_is_durable() {
 
 /// §5.2: a candidate that crashes before its vote is durable has sent no requests.
 #[test]
-fn a_candidate_that_forgets_its_vote_has_told_nobody() {
+fn crash_before_sync_sends_no_vote_requests() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.now = cluster.now + ms(200);
     cluster.auto.persist = false;
@@ -143,7 +147,7 @@ fn a_candidate_that_forgets_its_vote_has_told_nobody() {
 
 /// §5.2: an election needs a majority of all voters.
 #[test]
-fn two_of_five_votes_elect_nobody() {
+fn election_needs_majority() {
     let mut cluster = Cluster::new(&[1, 2, 3, 4, 5]);
     cluster.now = cluster.now + ms(200);
     cluster.time_out(1);
@@ -155,7 +159,7 @@ fn two_of_five_votes_elect_nobody() {
 
 /// §5.4.1: logs are compared by last term, then by length.
 #[test]
-fn a_vote_goes_to_a_log_that_is_at_least_as_up_to_date() {
+fn vote_requires_up_to_date_log() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -173,7 +177,7 @@ fn a_vote_goes_to_a_log_that_is_at_least_as_up_to_date() {
 
 /// §5.2: a candidate becomes a follower on a message from its term's leader.
 #[test]
-fn a_candidate_follows_the_winner() {
+fn candidate_follows_elected_leader() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.now = cluster.now + ms(200);
     cluster.time_out(1);
@@ -187,7 +191,7 @@ fn a_candidate_follows_the_winner() {
 
 /// §5.2: election timeouts are randomized between one and two times the configured timeout.
 #[test]
-fn election_timeouts_are_spread() {
+fn election_timeouts_are_randomized() {
     let mut seen = BTreeSet::new();
     for seed in 0..50 {
         let mut cluster = Cluster::new(&[1, 2, 3]).seed(seed);
@@ -203,7 +207,7 @@ fn election_timeouts_are_spread() {
 
 /// §5.2: split votes are resolved by another election.
 #[test]
-fn a_split_vote_is_followed_by_another_election() {
+fn split_vote_is_retried() {
     let mut cluster = Cluster::new(&[1, 2]);
     cluster.now = cluster.now + ms(300);
     for node in [1, 2] {
@@ -216,7 +220,7 @@ fn a_split_vote_is_followed_by_another_election() {
 /// Thesis §9.6: a partitioned replica rejoins with its term unchanged, and does not disrupt the
 /// leader.
 #[test]
-fn a_rejoining_replica_does_not_disrupt() {
+fn rejoining_replica_does_not_disrupt() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.run(ms(3000), isolate(3));
@@ -231,7 +235,7 @@ fn a_rejoining_replica_does_not_disrupt() {
 /// §6: within an election timeout of a leader's message, a follower ignores vote requests and their
 /// term.
 #[test]
-fn a_loyal_follower_ignores_candidates() {
+fn sticky_follower_ignores_candidates() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.run_all(ms(100));
@@ -245,7 +249,7 @@ fn a_loyal_follower_ignores_candidates() {
 
 /// A restarted replica may have promised not to vote, so it withholds its vote.
 #[test]
-fn a_replica_that_has_just_started_grants_no_vote() {
+fn restarted_replica_withholds_vote() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     assert!(cluster.inject(3, 2, 7, vote(99, 6)).is_empty());
     assert_eq!(granted(&cluster.inject(3, 2, 7, Body::PreVote { last: log_id(99, 6) })), [false]);
@@ -255,7 +259,7 @@ fn a_replica_that_has_just_started_grants_no_vote() {
 
 /// A member answers vote requests even if its own configuration does not list it as a voter.
 #[test]
-fn a_replica_without_a_configuration_votes() {
+fn replica_without_configuration_votes() {
     let mut cluster = Cluster::with(&[1, 2, 3], &[1, 2], |_| {});
     cluster.now = cluster.now + ms(150);
     assert!(!cluster.status(3).membership.is_voter(n(3)));
@@ -265,7 +269,7 @@ fn a_replica_without_a_configuration_votes() {
 /// Thesis §6.2: a leader without a quorum steps down within the maximum election timeout plus a
 /// heartbeat interval.
 #[test]
-fn a_leader_without_a_majority_steps_down() {
+fn leader_without_quorum_steps_down() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.run(ms(100), isolate(1));
@@ -277,7 +281,7 @@ fn a_leader_without_a_majority_steps_down() {
 
 /// §5.2: without a connected majority, no leader is elected and terms do not increase.
 #[test]
-fn a_minority_elects_nobody() {
+fn minority_cannot_elect() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.crash_node(1);
@@ -309,7 +313,7 @@ fn failover_is_fast() {
 
 /// Without failures, the term and the leader do not change.
 #[test]
-fn a_healthy_group_is_stable() {
+fn healthy_group_is_stable() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(2);
     cluster.run_all(ms(10_000));

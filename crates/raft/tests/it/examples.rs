@@ -8,16 +8,16 @@ mod snapshots;
 mod three_replicas;
 
 #[test]
-fn replicas_in_an_async_program() {
+fn async_nodes_example() {
     async_nodes::main();
 }
 
 #[test]
-fn a_snapshot_and_a_crash_in_the_middle() {
+fn snapshots_example() {
     snapshots::main();
 }
 
 #[test]
-fn three_replicas_in_one_thread() {
+fn three_replicas_example() {
     three_replicas::main();
 }

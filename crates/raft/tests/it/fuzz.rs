@@ -154,7 +154,7 @@ proptest! {
     /// Sends random messages to the replicas of an active group. The invariant checks on applied
     /// and written entries are disabled, since forged messages can make a group lose data.
     #[test]
-    fn no_message_makes_a_replica_panic(
+    fn arbitrary_messages_do_not_panic(
         messages in prop::collection::vec((message(), 0u64..60), 0..60),
         lead in 1u64..4,
         quiesce: bool,
@@ -170,9 +170,9 @@ proptest! {
             let now = cluster.now;
             for node in &mut cluster.nodes {
                 let Some(raft) = node.raft.as_mut() else { continue };
-                let mut to_it = message.clone();
-                to_it.to = if wait == 0 { message.to } else { node.me };
-                raft.receive(now, to_it);
+                let mut addressed = message.clone();
+                addressed.to = if wait == 0 { message.to } else { node.me };
+                raft.receive(now, addressed);
                 raft.tick(now);
                 let _ = raft.propose(now, b"x".to_vec());
                 let _ = raft.read(now, 1);

@@ -61,14 +61,14 @@ impl Invariants {
     /// State Machine Safety (§5.4.3): no two replicas apply different entries at the same index.
     pub fn applied(&mut self, member: Member, entry: &Entry<Vec<u8>>, state: State) {
         let known = self.entries.entry(entry.id.index).or_insert_with(|| entry.clone());
-        assert_eq!(known, entry, "{member} applies something else at {}", entry.id.index);
+        assert_eq!(known, entry, "{member} applies a different entry at {}", entry.id.index);
         let known = *self.states.entry(state.index).or_insert(state);
-        assert_eq!(known, state, "{member} has another state at {}", state.index);
+        assert_eq!(known, state, "{member} has a different state at {}", state.index);
     }
 
     pub fn installed(&self, state: State) {
         if let Some(known) = self.states.get(&state.index) {
-            assert_eq!(*known, state, "a snapshot holds another state");
+            assert_eq!(*known, state, "a snapshot has a different state");
         }
     }
 
@@ -78,15 +78,15 @@ impl Invariants {
 
     /// Linearizable reads (thesis §6.4).
     pub fn read_ready(&mut self, token: u64, index: Index) {
-        if let Some(asked) = self.reads.remove(&token) {
-            assert!(index >= asked, "read {token} at {index} misses committed entry {asked}");
+        if let Some(minimum) = self.reads.remove(&token) {
+            assert!(index >= minimum, "read {token} at {index} misses committed entry {minimum}");
         }
     }
 
-    /// Checks the invariants after an event at the replica `at`.
-    pub fn check(&mut self, nodes: &[Node], at: usize) {
+    /// Checks the invariants after an event at the replica `position`.
+    pub fn check(&mut self, nodes: &[Node], position: usize) {
         self.steps += 1;
-        let node = &nodes[at];
+        let node = &nodes[position];
         if let Some(raft) = &node.raft {
             self.check_commit(node.me, raft, nodes);
             if raft.role() == Role::Leader {
@@ -101,9 +101,9 @@ impl Invariants {
 
     fn check_commit(&mut self, me: Member, raft: &Core, nodes: &[Node]) {
         let commit = raft.commit();
-        let before = self.commits.insert(me, commit).unwrap_or(Index(0));
-        assert!(commit >= before, "the commit index of {me} went back");
-        if commit == before {
+        let previous = self.commits.insert(me, commit).unwrap_or(Index(0));
+        assert!(commit >= previous, "the commit index of {me} decreased");
+        if commit == previous {
             return;
         }
         // Only a leader may commit a new index, and only if a quorum has the entry on disk.
@@ -112,22 +112,22 @@ impl Invariants {
             let term = raft.term();
             assert_eq!(raft.term_at(commit), Some(term), "commits an older term by count (§5.4.2)");
             let status = raft.status();
-            let held = status.membership.majority(|member| {
+            let has_quorum = status.membership.majority(|member| {
                 nodes
                     .iter()
                     .find(|node| node.me == member)
                     .is_some_and(|node| holds(node, LogId::new(term, commit)))
             });
-            assert!(held, "{me} commits {commit} without a majority");
+            assert!(has_quorum, "{me} commits {commit} without a majority");
             for index in self.highest().0 + 1..=commit.0 {
                 let index = Index(index);
                 let id = LogId::new(raft.term_at(index).expect("the leader has it"), index);
                 self.committed.insert(index, (id, term));
             }
         }
-        for (&index, (id, _)) in self.committed.range(before.next()..=commit) {
+        for (&index, (id, _)) in self.committed.range(previous.next()..=commit) {
             if let Some(term) = raft.term_at(index) {
-                assert_eq!(term, id.term, "{me} has another entry committed at {index}");
+                assert_eq!(term, id.term, "{me} has a different entry committed at {index}");
             }
         }
     }
@@ -155,16 +155,16 @@ fn holds(node: &Node, id: LogId) -> bool {
 /// Log Matching (§5.3): logs with the same index and term are identical up to that index.
 pub fn check_log_matching(nodes: &[Node]) {
     let logs: Vec<_> = nodes.iter().filter_map(|node| node.raft.as_ref()).collect();
-    for (at, one) in logs.iter().enumerate() {
-        for two in logs.iter().skip(at + 1) {
-            let (a, b) = (one.status(), two.status());
+    for (position, left) in logs.iter().enumerate() {
+        for right in logs.iter().skip(position + 1) {
+            let (a, b) = (left.status(), right.status());
             let first = a.first.max(b.first);
             let mut index = a.last.index.min(b.last.index);
-            while index >= first && one.term_at(index) != two.term_at(index) {
+            while index >= first && left.term_at(index) != right.term_at(index) {
                 index = index.prev();
             }
             while index >= first {
-                assert_eq!(one.term_at(index), two.term_at(index), "logs differ below a match");
+                assert_eq!(left.term_at(index), right.term_at(index), "logs differ below a match");
                 index = index.prev();
             }
         }

@@ -32,12 +32,12 @@ fn assert_rests(cluster: &mut Cluster, nodes: &[u64]) {
         assert!(cluster.raft(node).is_quiet(), "n{node} is awake");
         assert!(cluster.status(node).quiet);
     }
-    assert_eq!(cluster.next_deadline(), Some(Instant::MAX), "a timer runs");
-    assert!(cluster.net.is_empty(), "somebody said something");
+    assert_eq!(cluster.next_deadline(), Some(Instant::MAX), "a timer is set");
+    assert!(cluster.net.is_empty(), "a message is in flight");
 }
 
 #[test]
-fn it_is_off_by_default() {
+fn disabled_by_default() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.run_all(ms(60_000));
@@ -46,7 +46,7 @@ fn it_is_off_by_default() {
 }
 
 #[test]
-fn an_idle_group_rests_and_says_nothing_for_an_hour() {
+fn idle_group_sends_nothing() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     let before = cluster.trace.len();
     cluster.run_all(ms(3_600_000));
@@ -55,7 +55,7 @@ fn an_idle_group_rests_and_says_nothing_for_an_hour() {
 }
 
 #[test]
-fn not_before_the_time_that_was_set() {
+fn waits_for_idle_timeout() {
     let mut cluster = idle(&[1, 2, 3], &[1, 2, 3], |config| config.quiesce_after = Some(ms(1_500)));
     assert!(!cluster.raft(1).is_quiet() && !cluster.raft(2).is_quiet());
     cluster.run_all(ms(600));
@@ -63,12 +63,12 @@ fn not_before_the_time_that_was_set() {
 }
 
 #[test]
-fn a_group_of_one_rests() {
+fn single_node_quiesces() {
     resting(&[1], &[1]);
 }
 
 #[test]
-fn a_learner_rests_too_and_a_learner_that_is_away_keeps_the_group_awake() {
+fn unreachable_learner_prevents_quiescence() {
     let mut cluster = resting(&[1, 2, 3, 4], &[1, 2, 3]);
     cluster.change(1, &[1, 2, 3], &[4]);
     cluster.run(ms(2_000), isolate(4));
@@ -78,14 +78,14 @@ fn a_learner_rests_too_and_a_learner_that_is_away_keeps_the_group_awake() {
 }
 
 #[test]
-fn a_member_that_is_away_keeps_the_group_awake() {
+fn unreachable_voter_prevents_quiescence() {
     let mut cluster = idle(&[1, 2, 3], &[1, 2, 3], |config| config.quiesce_after = Some(ms(1_500)));
     cluster.run(ms(60_000), isolate(3));
     assert!(!cluster.raft(1).is_quiet() && !cluster.raft(2).is_quiet());
 }
 
 #[test]
-fn a_proposal_wakes_everybody_and_is_committed_everywhere() {
+fn proposal_wakes_group() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     let id = cluster.propose(1, "b");
     cluster.deliver_all();
@@ -98,7 +98,7 @@ fn a_proposal_wakes_everybody_and_is_committed_everywhere() {
 }
 
 #[test]
-fn a_proposal_that_is_lost_is_made_good() {
+fn lost_waking_append_is_resent() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     let id = cluster.propose(1, "b");
     cluster.net.clear();
@@ -107,22 +107,22 @@ fn a_proposal_that_is_lost_is_made_good() {
 }
 
 #[test]
-fn a_read_after_rest_asks_a_majority() {
+fn read_after_quiescence_needs_quorum() {
     for lease in [None, Some(Lease { drift_ppm: 0 })] {
         let mut cluster = idle(&[1, 2, 3], &[1, 2, 3], |config| config.lease = lease);
         assert_rests(&mut cluster, &[1, 2, 3]);
         cluster.read(1, 7);
-        assert!(cluster.node(1).reads.is_empty(), "answered without asking");
+        assert!(cluster.node(1).reads.is_empty(), "served without a round");
         cluster.deliver(isolate(1));
-        assert!(cluster.node(1).reads.is_empty(), "answered without an answer");
+        assert!(cluster.node(1).reads.is_empty(), "served without a quorum");
         cluster.run_all(ms(100));
-        assert_eq!(cluster.node(1).reads, [(7, Some(Index(2)))], "the next round tells");
+        assert_eq!(cluster.node(1).reads, [(7, Some(Index(2)))], "confirmed by the next round");
     }
 }
 
 /// A lease needs a quorum-acknowledged heartbeat, so a quiescent leader has none.
 #[test]
-fn who_rests_holds_no_lease() {
+fn quiescent_leader_holds_no_lease() {
     let mut cluster = Cluster::with(&[1, 2, 3], &[1, 2, 3], |config| {
         config.quiesce_after = Some(ms(200));
         config.lease = Some(Lease { drift_ppm: 0 });
@@ -141,7 +141,7 @@ fn who_rests_holds_no_lease() {
 }
 
 #[test]
-fn a_read_at_a_follower_wakes_the_leader() {
+fn follower_read_wakes_leader() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     cluster.read(3, 7);
     assert!(!cluster.raft(3).is_quiet());
@@ -151,7 +151,7 @@ fn a_read_at_a_follower_wakes_the_leader() {
 }
 
 #[test]
-fn a_leader_that_is_gone_is_missed_as_soon_as_somebody_needs_it() {
+fn read_detects_dead_leader() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     cluster.crash_node(1);
     // This loop runs without the failure detector.
@@ -160,13 +160,13 @@ fn a_leader_that_is_gone_is_missed_as_soon_as_somebody_needs_it() {
         cluster.deliver_all();
         let next = cluster.next_deadline().unwrap();
         cluster.now = cluster.now.max(next);
-        (0..3).for_each(|at| cluster.tick_at(at));
+        (0..3).for_each(|position| cluster.tick_at(position));
     }
     assert!(cluster.leader().is_some_and(|leader| leader != n(1)));
 }
 
 #[test]
-fn whoever_is_not_in_the_named_state_does_not_rest() {
+fn mismatched_follower_stays_awake() {
     let wrong = [
         (log_id(3, 1), 2), // A longer log.
         (log_id(2, 2), 2), // A conflicting log.
@@ -182,7 +182,7 @@ fn whoever_is_not_in_the_named_state_does_not_rest() {
         let body = Body::Quiesce { session: 1, last, commit: Index(commit), round: 9 };
         let replies = cluster.inject(1, 2, 1, body);
         assert!(
-            matches!(replies[..], [ref one] if matches!(one.body, Body::HeartbeatReply { .. }))
+            matches!(replies[..], [ref reply] if matches!(reply.body, Body::HeartbeatReply { .. }))
         );
         assert!(!cluster.raft(2).is_quiet(), "{last} {commit}");
         assert!(cluster.raft(2).next_deadline() < Instant::MAX);
@@ -190,7 +190,7 @@ fn whoever_is_not_in_the_named_state_does_not_rest() {
 }
 
 #[test]
-fn whoever_rests_and_is_named_another_state_wakes() {
+fn mismatched_quiesce_wakes_follower() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     let body = Body::Quiesce { session: 1, last: log_id(3, 1), commit: Index(3), round: 99 };
     cluster.inject(1, 2, 1, body);
@@ -198,7 +198,7 @@ fn whoever_rests_and_is_named_another_state_wakes() {
 }
 
 #[test]
-fn a_follower_with_an_unsynced_entry_does_not_rest() {
+fn unsynced_follower_stays_awake() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.auto.persist = false;
@@ -209,12 +209,14 @@ fn a_follower_with_an_unsynced_entry_does_not_rest() {
     cluster.deliver_all();
     let body = Body::Quiesce { session: 1, last, commit: last.index, round: 9 };
     let replies = cluster.inject(1, 2, 1, body);
-    assert!(matches!(replies[..], [ref one] if matches!(one.body, Body::HeartbeatReply { .. })));
+    assert!(
+        matches!(replies[..], [ref reply] if matches!(reply.body, Body::HeartbeatReply { .. }))
+    );
     assert!(!cluster.raft(2).is_quiet());
 }
 
 #[test]
-fn one_that_does_not_rest_wakes_those_that_do() {
+fn awake_follower_keeps_group_awake() {
     let mut cluster = idle(&[1, 2, 3], &[1, 2, 3], |config| config.quiesce_after = Some(ms(1_500)));
     let now = cluster.now;
     cluster.raft(3).keep_awake(now, true);
@@ -228,19 +230,19 @@ fn one_that_does_not_rest_wakes_those_that_do() {
 }
 
 #[test]
-fn an_owner_that_needs_a_follower_wakes_the_group() {
+fn keep_awake_wakes_group() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     let now = cluster.now;
     cluster.raft(2).keep_awake(now, true);
-    let at = cluster.at(n(2));
-    cluster.drain(at);
+    let position = cluster.at(n(2));
+    cluster.drain(position);
     cluster.run_all(ms(10_000));
     assert!(!cluster.raft(1).is_quiet());
     assert_eq!((cluster.leader(), cluster.status(1).term.0), (Some(n(1)), 1));
 }
 
 #[test]
-fn silence_of_the_leaders_node_leads_to_an_election_in_time() {
+fn leader_down_triggers_election() {
     for seed in 1..40 {
         let mut cluster = Cluster::with(&[1, 2, 3], &[1, 2, 3], |config| {
             config.quiesce_after = Some(ms(200));
@@ -253,26 +255,26 @@ fn silence_of_the_leaders_node_leads_to_an_election_in_time() {
         // `run` reports the silent node.
         while cluster.leader().is_none_or(|leader| leader == n(1)) {
             cluster.run_all(ms(1));
-            assert!(cluster.now.since(start) < ms(400), "nobody leads");
+            assert!(cluster.now.since(start) < ms(400), "no leader");
         }
     }
 }
 
 #[test]
-fn without_silence_nobody_who_rests_misses_anything() {
+fn crash_is_unnoticed_without_failure_detector() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     cluster.crash_node(1);
     assert_eq!(cluster.next_deadline(), Some(Instant::MAX));
 }
 
 #[test]
-fn a_false_alarm_replaces_nobody() {
+fn false_alarm_keeps_leader() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     for node in [2, 3] {
         let now = cluster.now;
         cluster.raft(node).peer_down(now, n(1));
-        let at = cluster.at(n(node));
-        cluster.drain(at);
+        let position = cluster.at(n(node));
+        cluster.drain(position);
     }
     assert!(cluster.next_deadline() < Some(Instant::MAX));
     cluster.run_all(ms(3_000));
@@ -281,7 +283,7 @@ fn a_false_alarm_replaces_nobody() {
 }
 
 #[test]
-fn silence_of_another_node_wakes_nobody() {
+fn follower_down_does_not_wake() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     let now = cluster.now;
     cluster.raft(2).peer_down(now, n(3));
@@ -290,7 +292,7 @@ fn silence_of_another_node_wakes_nobody() {
 }
 
 #[test]
-fn a_follower_that_was_started_again_replaces_nobody() {
+fn follower_restart_keeps_leader() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     cluster.crash_node(3);
     cluster.start_node(3);
@@ -301,7 +303,7 @@ fn a_follower_that_was_started_again_replaces_nobody() {
 
 /// The followers have not noticed the restart. The old leader's own timer triggers the election.
 #[test]
-fn a_leader_that_was_started_again_is_given_votes() {
+fn restarted_leader_is_reelected() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     cluster.crash_node(1);
     cluster.start_node(1);
@@ -311,7 +313,7 @@ fn a_leader_that_was_started_again_is_given_votes() {
         cluster.deliver_all();
         let next = cluster.next_deadline().unwrap();
         cluster.now = cluster.now.max(next);
-        (0..3).for_each(|at| cluster.tick_at(at));
+        (0..3).for_each(|position| cluster.tick_at(position));
     }
     assert_eq!(cluster.leader(), Some(n(1)));
     assert!(cluster.now.since(start) < ms(1_000));
@@ -320,7 +322,7 @@ fn a_leader_that_was_started_again_is_given_votes() {
 /// The link between the leader and one follower is down, but the other follower still reaches the
 /// leader.
 #[test]
-fn a_follower_that_is_cut_off_from_the_leader_alone_replaces_nobody() {
+fn partial_partition_keeps_leader() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     let lost = |from: kontiki_types::Member, to: kontiki_types::Member| {
         let ends = (from.node, to.node);
@@ -331,7 +333,7 @@ fn a_follower_that_is_cut_off_from_the_leader_alone_replaces_nobody() {
 }
 
 #[test]
-fn a_stranger_wakes_nobody() {
+fn non_member_does_not_wake() {
     let mut cluster = resting(&[1, 2, 3, 4], &[1, 2, 3]);
     let last = log_id(9, 9);
     for (term, body) in [
@@ -349,7 +351,7 @@ fn a_stranger_wakes_nobody() {
 }
 
 #[test]
-fn what_is_of_an_old_term_wakes_nobody() {
+fn stale_term_does_not_wake() {
     let mut cluster = idle(&[1, 2, 3], &[1, 2, 3], |_| {});
     let now = cluster.now;
     cluster.raft(1).transfer(now, NodeId(2)).unwrap();
@@ -362,7 +364,7 @@ fn what_is_of_an_old_term_wakes_nobody() {
 }
 
 #[test]
-fn a_group_that_rests_can_be_handed_over() {
+fn quiescent_leader_can_transfer() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     let now = cluster.now;
     cluster.raft(1).transfer(now, NodeId(3)).unwrap();
@@ -374,7 +376,7 @@ fn a_group_that_rests_can_be_handed_over() {
 }
 
 #[test]
-fn a_change_wakes_and_who_leaves_is_told_before_the_group_rests() {
+fn removal_is_delivered_before_quiescing() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     cluster.change(1, &[1, 2], &[]);
     cluster.run_all(ms(3_000));
@@ -383,11 +385,11 @@ fn a_change_wakes_and_who_leaves_is_told_before_the_group_rests() {
 }
 
 #[test]
-fn a_leader_that_has_woken_without_a_majority_steps_down() {
+fn woken_leader_without_quorum_steps_down() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     cluster.run(ms(10_000), isolate(1));
-    assert_eq!(cluster.raft(1).role(), Role::Leader, "it rests, and knows nothing");
-    assert!(cluster.status(2).term.0 > 1, "the others were told");
+    assert_eq!(cluster.raft(1).role(), Role::Leader, "still quiescent");
+    assert!(cluster.status(2).term.0 > 1, "the followers held an election");
     let now = cluster.now;
     cluster.raft(1).read(now, 7).unwrap();
     cluster.drain(0);
@@ -398,20 +400,20 @@ fn a_leader_that_has_woken_without_a_majority_steps_down() {
 
 /// Spurious ticks do not wake a group, since a driver may tick all its replicas.
 #[test]
-fn ticks_wake_nobody() {
+fn ticks_do_not_wake() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     cluster.now = cluster.now + ms(10_000);
     for node in 1..=3 {
         let now = cluster.now;
         cluster.raft(node).tick(now);
-        let at = cluster.at(n(node));
-        cluster.drain(at);
+        let position = cluster.at(n(node));
+        cluster.drain(position);
     }
     assert_rests(&mut cluster, &[1, 2, 3]);
 }
 
 #[test]
-fn a_log_that_is_compacted_at_rest_wakes_nobody() {
+fn compaction_does_not_wake() {
     let mut cluster = resting(&[1, 2, 3], &[1, 2, 3]);
     cluster.compact(2);
     cluster.compact(1);
@@ -420,8 +422,8 @@ fn a_log_that_is_compacted_at_rest_wakes_nobody() {
 }
 
 #[test]
-fn aligned_heartbeats_of_groups_coincide() {
-    let mut moments = Vec::new();
+fn aligned_heartbeats_coincide() {
+    let mut deadlines = Vec::new();
     for offset in [0, 7, 23] {
         let mut cluster = Cluster::with(&[1, 2, 3], &[1, 2, 3], |config| {
             config.align_heartbeats = true;
@@ -429,9 +431,9 @@ fn aligned_heartbeats_of_groups_coincide() {
         cluster.now = cluster.now + ms(offset);
         cluster.elect(1);
         cluster.run_all(ms(100));
-        let at = cluster.raft(1).next_deadline();
-        assert_eq!(at.0 % 30_000, 0);
-        moments.push(at.0);
+        let deadline = cluster.raft(1).next_deadline();
+        assert_eq!(deadline.0 % 30_000, 0);
+        deadlines.push(deadline.0);
     }
-    assert!(moments.iter().all(|at| at % 30_000 == 0));
+    assert!(deadlines.iter().all(|deadline| deadline % 30_000 == 0));
 }

@@ -102,41 +102,41 @@ impl Run {
 
     fn step(&mut self) {
         let count = self.cluster.nodes.len();
-        let at = self.random.below(count);
+        let position = self.random.below(count);
         match self.random.below(1000) {
             0..420 => self.deliver(),
             420..660 => {
                 let micros = self.random.below(8_000) as u64;
                 self.cluster.now.0 += micros;
-                for at in 0..count {
-                    self.cluster.tick_at(at);
+                for position in 0..count {
+                    self.cluster.tick_at(position);
                 }
                 if self.plan.quiesce {
                     let cut = &self.cut;
                     self.cluster.watch(|from, to| cut.contains(&(from.node.0, to.node.0)));
                 }
             }
-            660..760 => self.propose(at),
+            660..760 => self.propose(position),
             760..880 => {
                 let batches = 1 + self.random.below(3);
-                self.cluster.persist(at, batches);
-                self.cluster.drain(at);
+                self.cluster.persist(position, batches);
+                self.cluster.drain(position);
             }
-            880..920 => self.read(at),
-            920..930 => self.cluster.compact_at(at),
-            930..940 => self.start_or_stop(at),
+            880..920 => self.read(position),
+            920..930 => self.cluster.compact_at(position),
+            930..940 => self.start_or_stop(position),
             940..950 => self.partition(),
-            950..955 => self.transfer(at),
-            955..980 if self.random.chance(self.plan.change * 40) => self.change(at),
+            950..955 => self.transfer(position),
+            955..980 if self.random.chance(self.plan.change * 40) => self.change(position),
             980..983 => {
                 self.cluster.auto.apply ^= true;
                 self.report_applied();
             }
-            983..985 => self.fail_write(at),
+            983..985 => self.fail_write(position),
             985..988 => {
                 self.cluster.auto.readable = !self.random.chance(200);
                 let full = self.random.chance(300);
-                if let Some(raft) = self.cluster.nodes[at].raft.as_mut() {
+                if let Some(raft) = self.cluster.nodes[position].raft.as_mut() {
                     raft.set_storage_full(full);
                 }
             }
@@ -149,62 +149,63 @@ impl Run {
         if waiting == 0 {
             return;
         }
-        let place = if self.plan.reorder { self.random.below(waiting.min(20)) } else { 0 };
-        let (from, to) = (self.cluster.net[place].from.node.0, self.cluster.net[place].to.node.0);
+        let position = if self.plan.reorder { self.random.below(waiting.min(20)) } else { 0 };
+        let (from, to) =
+            (self.cluster.net[position].from.node.0, self.cluster.net[position].to.node.0);
         if self.random.chance(self.plan.loss) || self.cut.contains(&(from, to)) {
-            self.cluster.net.remove(place);
+            self.cluster.net.remove(position);
             return;
         }
         if self.plan.reorder && self.random.chance(30) {
-            let copy = self.cluster.net[place].clone();
+            let copy = self.cluster.net[position].clone();
             self.cluster.net.push_back(copy);
         }
-        self.cluster.deliver_at(place);
+        self.cluster.deliver_at(position);
         while self.cluster.net.len() > 300 {
-            let place = self.random.below(300);
-            self.cluster.net.remove(place);
+            let position = self.random.below(300);
+            self.cluster.net.remove(position);
         }
     }
 
-    fn propose(&mut self, at: usize) {
+    fn propose(&mut self, position: usize) {
         let now = self.cluster.now;
-        let Some(raft) = self.cluster.nodes[at].raft.as_mut() else { return };
+        let Some(raft) = self.cluster.nodes[position].raft.as_mut() else { return };
         for _ in 0..1 + self.random.below(5) {
             self.commands += 1;
             let command = format!("{:0width$}", self.commands, width = self.random.below(60));
             let _ = raft.propose(now, command.into());
         }
         if self.random.chance(800) {
-            self.cluster.drain(at);
+            self.cluster.drain(position);
         }
     }
 
-    fn read(&mut self, at: usize) {
+    fn read(&mut self, position: usize) {
         let now = self.cluster.now;
         self.tokens += 1;
         let token = self.tokens;
-        let Some(raft) = self.cluster.nodes[at].raft.as_mut() else { return };
+        let Some(raft) = self.cluster.nodes[position].raft.as_mut() else { return };
         if raft.read(now, token).is_ok() {
             self.cluster.invariants.read_asked(token);
-            self.cluster.drain(at);
+            self.cluster.drain(position);
         }
     }
 
-    fn start_or_stop(&mut self, at: usize) {
-        if self.cluster.nodes[at].raft.is_none() {
-            self.cluster.start(at);
+    fn start_or_stop(&mut self, position: usize) {
+        if self.cluster.nodes[position].raft.is_none() {
+            self.cluster.start(position);
         } else if self.random.chance(self.plan.crash * 60) {
-            self.cluster.crash(at);
+            self.cluster.crash(position);
         }
     }
 
-    fn fail_write(&mut self, at: usize) {
-        if self.plan.crash > 0 && self.cluster.nodes[at].unsynced.front().is_some() {
-            self.cluster.nodes[at].disk.broken = true;
-            self.cluster.persist(at, 1);
-            self.cluster.drain(at);
-            self.cluster.nodes[at].disk.broken = false;
-            self.cluster.crash(at);
+    fn fail_write(&mut self, position: usize) {
+        if self.plan.crash > 0 && self.cluster.nodes[position].unsynced.front().is_some() {
+            self.cluster.nodes[position].disk.broken = true;
+            self.cluster.persist(position, 1);
+            self.cluster.drain(position);
+            self.cluster.nodes[position].disk.broken = false;
+            self.cluster.crash(position);
         }
     }
 
@@ -212,45 +213,46 @@ impl Run {
         self.cut.clear();
         if self.random.chance(500) {
             let nodes = self.plan.nodes as usize;
-            let one = 1 + self.random.below(nodes) as u64;
+            let isolated = 1 + self.random.below(nodes) as u64;
             for other in 1..=self.plan.nodes {
                 // Partitions may be asymmetric.
                 if self.random.chance(700) {
-                    self.cut.push((one, other));
+                    self.cut.push((isolated, other));
                 }
                 if self.random.chance(700) {
-                    self.cut.push((other, one));
+                    self.cut.push((other, isolated));
                 }
             }
         }
     }
 
-    fn transfer(&mut self, at: usize) {
+    fn transfer(&mut self, position: usize) {
         let now = self.cluster.now;
         let to = 1 + self.random.below(self.plan.nodes as usize) as u64;
-        if let Some(raft) = self.cluster.nodes[at].raft.as_mut() {
+        if let Some(raft) = self.cluster.nodes[position].raft.as_mut() {
             let _ = raft.transfer(now, to.into());
-            self.cluster.drain(at);
+            self.cluster.drain(position);
         }
     }
 
     /// Returns the replica to add on a node. A removed replica is never reused, because it could
     /// learn of its old removal late and mistake it for a new one.
     fn replica(&mut self, node: u64, current: &Membership) -> Member {
-        let at = self.cluster.nodes.iter().rposition(|one| one.me.node.0 == node).unwrap();
-        let me = self.cluster.nodes[at].me;
-        let used = self.cluster.nodes[at].tombstone || self.cluster.invariants.was_member(me);
+        let position =
+            self.cluster.nodes.iter().rposition(|candidate| candidate.me.node.0 == node).unwrap();
+        let me = self.cluster.nodes[position].me;
+        let used = self.cluster.nodes[position].tombstone || self.cluster.invariants.was_member(me);
         if current.contains(me) || !used {
             return me;
         }
         let next = Member { replica: ReplicaId(me.replica.0 + 1), ..me };
-        let config = Config { me: next, ..self.cluster.nodes[at].config.clone() };
+        let config = Config { me: next, ..self.cluster.nodes[position].config.clone() };
         self.cluster.add(next, None, &mut |fresh| *fresh = config.clone());
         next
     }
 
-    fn change(&mut self, at: usize) {
-        let Some(raft) = &self.cluster.nodes[at].raft else { return };
+    fn change(&mut self, position: usize) {
+        let Some(raft) = &self.cluster.nodes[position].raft else { return };
         if raft.role() != Role::Leader {
             return;
         }
@@ -265,19 +267,19 @@ impl Run {
             }
         }
         let now = self.cluster.now;
-        if let Some(raft) = self.cluster.nodes[at].raft.as_mut() {
+        if let Some(raft) = self.cluster.nodes[position].raft.as_mut() {
             let _ = raft.change_membership(now, voters, learners, status.membership_id);
-            self.cluster.drain(at);
+            self.cluster.drain(position);
         }
     }
 
     fn report_applied(&mut self) {
         let now = self.cluster.now;
-        for at in 0..self.cluster.nodes.len() {
-            let node = &mut self.cluster.nodes[at];
+        for position in 0..self.cluster.nodes.len() {
+            let node = &mut self.cluster.nodes[position];
             if let Some(raft) = node.raft.as_mut() {
                 raft.applied(now, node.machine.state.index.into());
-                self.cluster.drain(at);
+                self.cluster.drain(position);
             }
         }
     }
@@ -286,38 +288,38 @@ impl Run {
     fn heal(&mut self) {
         check_log_matching(&self.cluster.nodes);
         self.cluster.auto = Auto { persist: true, apply: true, snapshots: true, readable: true };
-        for at in 0..self.cluster.nodes.len() {
-            self.cluster.persist(at, usize::MAX);
-            if let Some(raft) = self.cluster.nodes[at].raft.as_mut() {
+        for position in 0..self.cluster.nodes.len() {
+            self.cluster.persist(position, usize::MAX);
+            if let Some(raft) = self.cluster.nodes[position].raft.as_mut() {
                 raft.set_storage_full(false);
             } else {
-                self.cluster.start(at);
+                self.cluster.start(position);
             }
-            self.cluster.drain(at);
+            self.cluster.drain(position);
         }
         self.report_applied();
         self.cluster.run_all(ms(4_000));
         let leader = self.cluster.leader().expect("no leader after everything has healed");
-        let at = self.cluster.at(leader);
+        let position = self.cluster.at(leader);
         let now = self.cluster.now;
-        let raft = self.cluster.nodes[at].raft.as_mut().unwrap();
+        let raft = self.cluster.nodes[position].raft.as_mut().unwrap();
         let id = raft.propose(now, b"the end".to_vec()).expect("a healthy leader accepts");
         raft.read(now, u64::MAX).expect("a healthy leader reads");
-        self.cluster.drain(at);
+        self.cluster.drain(position);
         self.cluster.run_all(ms(2_000));
-        let status = self.cluster.nodes[at].raft.as_ref().unwrap().status();
-        assert_eq!(status.role, Role::Leader, "the leader lost office without a reason");
+        let status = self.cluster.nodes[position].raft.as_ref().unwrap().status();
+        assert_eq!(status.role, Role::Leader, "the leader stepped down without a fault");
         assert!(status.commit >= id.index, "nothing is committed after everything has healed");
         assert!(!status.membership.is_joint(), "still in a joint configuration");
-        assert!(self.cluster.nodes[at].reads.iter().any(|(token, index)| {
+        assert!(self.cluster.nodes[position].reads.iter().any(|(token, index)| {
             *token == u64::MAX && index.is_some_and(|index| index < id.index)
         }));
         for member in status.membership.members() {
             let node = &self.cluster.nodes[self.cluster.at(member)];
             let applied = node.machine.state.index;
             assert_eq!(applied, status.last.index.0, "{member} lags after everything has healed");
-            let rests = node.raft.as_ref().is_some_and(|raft| raft.is_quiet());
-            assert_eq!(rests, self.plan.quiesce, "{member} has nothing to do");
+            let is_quiescent = node.raft.as_ref().is_some_and(|raft| raft.is_quiet());
+            assert_eq!(is_quiescent, self.plan.quiesce, "quiescence of the idle {member}");
         }
         check_log_matching(&self.cluster.nodes);
     }
@@ -352,7 +354,7 @@ fn run(seed: u64) -> Run {
 
 /// Runs a few hundred seeds with varying fault profiles.
 #[test]
-fn random_schedules_keep_the_invariants_and_heal() {
+fn random_schedules() {
     let seeds = std::env::var("SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(300);
     let mut committed = 0;
     for seed in 0..seeds {
@@ -371,7 +373,7 @@ fn one_seed() {
 
 /// The same seed produces an identical trace.
 #[test]
-fn a_seed_determines_everything() {
+fn same_seed_gives_same_trace() {
     for seed in [3, 8, 21] {
         assert_eq!(run(seed).cluster.trace, run(seed).cluster.trace);
     }
@@ -382,7 +384,7 @@ proptest! {
 
     /// Covers fault profiles that the seeds above do not generate.
     #[test]
-    fn any_plan_keeps_the_invariants(
+    fn arbitrary_plans_keep_invariants(
         seed in any::<u64>(),
         nodes in 1u64..6,
         steps in 0usize..1000,

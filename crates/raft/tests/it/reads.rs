@@ -11,7 +11,7 @@ fn leased(drift_ppm: u32) -> Cluster {
 
 /// One heartbeat round confirms all pending reads.
 #[test]
-fn one_round_serves_all_waiting_reads() {
+fn one_round_confirms_all_reads() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     let now = cluster.now;
@@ -27,7 +27,7 @@ fn one_round_serves_all_waiting_reads() {
 
 /// Under constant load, appends replace heartbeats. A lost read round must still be retried.
 #[test]
-fn a_lost_round_is_made_good_under_load() {
+fn lost_round_is_retried_under_load() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.read(1, 7);
@@ -41,7 +41,7 @@ fn a_lost_round_is_made_good_under_load() {
 
 /// §8: no read index before an entry of the leader's own term is committed.
 #[test]
-fn no_read_before_the_leader_knows_the_commit_index() {
+fn read_waits_for_own_term_commit() {
     for lease in [false, true] {
         let mut cluster = if lease { leased(0) } else { Cluster::new(&[1, 2, 3]) };
         cluster.elect(1);
@@ -62,7 +62,7 @@ fn no_read_before_the_leader_knows_the_commit_index() {
 
 /// A deposed leader serves no reads, even before it learns of the new term.
 #[test]
-fn a_deposed_leader_answers_no_read() {
+fn deposed_leader_serves_no_reads() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.run(ms(200), isolate(1));
@@ -74,7 +74,7 @@ fn a_deposed_leader_answers_no_read() {
 
 /// A round confirms only the reads that arrived before it was sent.
 #[test]
-fn an_answer_to_an_earlier_round_confirms_nothing() {
+fn earlier_round_confirms_nothing() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.run_all(ms(31));
@@ -92,7 +92,7 @@ fn an_answer_to_an_earlier_round_confirms_nothing() {
 
 /// A follower requests one read index from the leader for all its pending reads.
 #[test]
-fn followers_read_by_asking_the_leader() {
+fn follower_reads_share_one_request() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -110,7 +110,7 @@ fn followers_read_by_asking_the_leader() {
 
 /// Learners can serve reads too.
 #[test]
-fn learners_read() {
+fn learner_serves_reads() {
     let mut cluster = Cluster::with(&[1, 2, 3, 4], &[1, 2, 3], |_| {});
     cluster.elect(1);
     cluster.change(1, &[1, 2, 3], &[4]);
@@ -122,7 +122,7 @@ fn learners_read() {
 
 /// A lost `ReadIndex` request or reply is retried, and the read eventually times out.
 #[test]
-fn a_forwarded_read_survives_a_loss_and_ends_in_any_case() {
+fn forwarded_read_retries_then_times_out() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.read(3, 1);
@@ -139,7 +139,7 @@ fn a_forwarded_read_survives_a_loss_and_ends_in_any_case() {
 
 /// A reply to a request from before a restart would carry a stale read index.
 #[test]
-fn an_answer_from_before_a_restart_is_ignored() {
+fn ignores_reply_from_before_restart() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.read(3, 1);
@@ -153,8 +153,8 @@ fn an_answer_from_before_a_restart_is_ignored() {
     cluster.read(3, 2);
     cluster.net.clear();
     for id in 0..10 {
-        let answer = Body::ReadIndexReply { id, index: Some(Index(1)) };
-        cluster.inject(1, 3, 1, answer);
+        let reply = Body::ReadIndexReply { id, index: Some(Index(1)) };
+        cluster.inject(1, 3, 1, reply);
     }
     assert!(cluster.node(3).reads.is_empty());
 }
@@ -175,7 +175,7 @@ fn waiting_reads_are_bounded() {
 
 /// Reads need no messages until the lease expires.
 #[test]
-fn a_lease_serves_reads_without_messages() {
+fn lease_serves_reads_without_messages() {
     let mut cluster = leased(10_000);
     cluster.elect(1);
     cluster.run_all(ms(40));
@@ -187,12 +187,12 @@ fn a_lease_serves_reads_without_messages() {
     cluster.now = cluster.now + ms(149);
     cluster.read(1, 2);
     assert_eq!(cluster.node(1).reads.len(), 1);
-    assert_eq!(cluster.net.len(), 2, "and a round is opened instead");
+    assert_eq!(cluster.net.len(), 2, "a round starts instead");
 }
 
 /// A lease counts from when the heartbeat was sent, not from when it was acknowledged.
 #[test]
-fn a_lease_counts_from_the_sending() {
+fn lease_starts_at_heartbeat_send() {
     let mut cluster = leased(0);
     cluster.elect(1);
     cluster.run_all(ms(31));
@@ -211,7 +211,7 @@ fn a_lease_counts_from_the_sending() {
 
 /// A leader gives up its lease for the rest of the term before sending `TimeoutNow`.
 #[test]
-fn a_lease_ends_with_a_transfer() {
+fn transfer_revokes_lease() {
     let mut cluster = leased(0);
     cluster.elect(1);
     cluster.run_all(ms(31));
@@ -232,7 +232,7 @@ fn a_lease_ends_with_a_transfer() {
 
 /// Reads need both majorities of a joint configuration.
 #[test]
-fn reads_need_both_majorities() {
+fn joint_read_needs_both_majorities() {
     let mut cluster = Cluster::with(&[1, 2, 3, 4, 5], &[1, 2, 3], |_| {});
     cluster.elect(1);
     cluster.change(1, &[1, 4, 5], &[]);
@@ -248,7 +248,7 @@ fn reads_need_both_majorities() {
 /// Regression test: reads hung forever if all other members were removed while a round was in
 /// flight. No reply could arrive any more, although none was needed.
 #[test]
-fn a_round_is_confirmed_by_a_change_of_configuration() {
+fn configuration_change_confirms_round() {
     let mut cluster = Cluster::new(&[1, 2]);
     cluster.elect(1);
     cluster.change(1, &[1], &[]);

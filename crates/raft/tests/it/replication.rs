@@ -32,7 +32,7 @@ fn entries_are_applied_everywhere() {
 
 /// §5.3: the leader retries until a follower has caught up.
 #[test]
-fn a_follower_that_was_away_catches_up() {
+fn lagging_follower_catches_up() {
     let mut cluster = led_by_1();
     for command in 0..10 {
         cluster.propose(1, &command.to_string());
@@ -48,7 +48,7 @@ fn a_follower_that_was_away_catches_up() {
 /// appends, and resumes them if a follower stops replying or there is nothing to append. With a
 /// lease it always sends them.
 #[test]
-fn appends_that_are_answered_take_the_place_of_heartbeats() {
+fn acked_appends_replace_heartbeats() {
     let heartbeats = |cluster: &Cluster| {
         cluster.trace.iter().filter(|line| line.contains(" Heartbeat ")).count()
     };
@@ -66,8 +66,8 @@ fn appends_that_are_answered_take_the_place_of_heartbeats() {
             cluster.propose(1, &command.to_string());
             cluster.run_all(ms(5));
         }
-        let while_answered = since(&cluster);
-        assert!(if lease { while_answered >= 18 } else { while_answered <= 2 }, "{while_answered}");
+        let under_load = since(&cluster);
+        assert!(if lease { under_load >= 18 } else { under_load <= 2 }, "{under_load}");
         for command in 0..60 {
             cluster.propose(1, &command.to_string());
             cluster.run(ms(5), isolate(3));
@@ -81,7 +81,7 @@ fn appends_that_are_answered_take_the_place_of_heartbeats() {
 
 /// Proposals between two drains share one append per follower.
 #[test]
-fn proposals_travel_together() {
+fn proposals_are_batched() {
     let mut cluster = led_by_1();
     let now = cluster.now;
     for command in 0..64u8 {
@@ -98,7 +98,7 @@ fn proposals_travel_together() {
 /// §5.3: a new commit index is sent without waiting for a timer, because followers reply to their
 /// own clients.
 #[test]
-fn followers_learn_of_a_commit_at_once() {
+fn commit_is_sent_immediately() {
     let mut cluster = led_by_1();
     let before = cluster.now;
     cluster.propose(1, "a");
@@ -110,7 +110,7 @@ fn followers_learn_of_a_commit_at_once() {
 /// §5.4.2, Figure 8: an entry from an earlier term is not committed by counting replicas, only
 /// together with an entry of the leader's term.
 #[test]
-fn only_an_entry_of_the_own_term_commits() {
+fn commits_only_own_term_entries() {
     let mut cluster = led_by_1();
     cluster.propose(1, "old");
     cluster.crash_node(1);
@@ -134,7 +134,7 @@ fn only_an_entry_of_the_own_term_commits() {
 
 /// The scenario of Figure 8: an old entry is replicated on a majority, and is still overwritten.
 #[test]
-fn an_older_entry_on_a_majority_can_be_overwritten() {
+fn old_entry_on_majority_can_be_overwritten() {
     let mut cluster = Cluster::new(&[1, 2, 3, 4, 5]);
     cluster.elect(1);
     cluster.propose(1, "old");
@@ -166,7 +166,7 @@ fn an_older_entry_on_a_majority_can_be_overwritten() {
 
 /// §5.3: a follower that lacks `prev` rejects the append, with a hint of where the logs can match.
 #[test]
-fn a_gap_is_rejected_with_a_hint() {
+fn gap_is_rejected_with_hint() {
     let mut cluster = led_by_1();
     let replies = cluster.inject(1, 2, 1, append((9, 1), 0, vec![entry(10, 1, "x")]));
     let expected = AppendResult::Rejected { prev: Index(9), hint: log_id(1, 1) };
@@ -176,7 +176,7 @@ fn a_gap_is_rejected_with_a_hint() {
 
 /// §5.3: a conflicting entry is replaced, along with all that follow it.
 #[test]
-fn a_conflict_truncates() {
+fn conflict_truncates_log() {
     let mut cluster = led_by_1();
     cluster.inject(1, 2, 1, append((1, 1), 1, vec![entry(2, 1, "a"), entry(3, 1, "b")]));
     assert_eq!(cluster.status(2).last, log_id(3, 1));
@@ -187,7 +187,7 @@ fn a_conflict_truncates() {
 
 /// §5.3: a reordered append that holds a prefix of the log does not truncate it.
 #[test]
-fn an_overtaken_append_truncates_nothing() {
+fn reordered_append_does_not_truncate() {
     let mut cluster = led_by_1();
     cluster.inject(1, 2, 1, append((1, 1), 1, vec![entry(2, 1, "a"), entry(3, 1, "b")]));
     cluster.inject(1, 2, 1, append((1, 1), 1, vec![entry(2, 1, "a")]));
@@ -197,7 +197,7 @@ fn an_overtaken_append_truncates_nothing() {
 
 /// Figure 2: a follower commits only up to the last entry known to match the leader's log.
 #[test]
-fn a_follower_commits_only_what_the_leader_vouches_for() {
+fn follower_commits_only_verified_entries() {
     let mut cluster = led_by_1();
     cluster.crash_node(3);
     cluster.inject(1, 2, 1, append((1, 1), 1, vec![entry(2, 1, "mine"), entry(3, 1, "mine")]));
@@ -210,7 +210,7 @@ fn a_follower_commits_only_what_the_leader_vouches_for() {
 
 /// End of §5.3: log repair skips a whole term of conflicting entries per round trip.
 #[test]
-fn a_long_conflict_takes_few_messages() {
+fn log_repair_skips_whole_terms() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     for command in 0..50 {
@@ -235,9 +235,9 @@ fn a_long_conflict_takes_few_messages() {
 /// its `prev`. Here appends are built at send time and non-contiguous ones are dropped, so an
 /// acknowledgement never covers a missing entry.
 #[test]
-fn entries_that_do_not_follow_prev_are_dropped() {
+fn drops_noncontiguous_entries() {
     let mut cluster = led_by_1();
-    for wrong in [
+    for malformed in [
         append((1, 1), 1, vec![entry(3, 1, "gap")]),
         append((1, 1), 1, vec![entry(1, 1, "again")]),
         append((1, 1), 1, vec![entry(2, 1, "a"), entry(4, 1, "hole")]),
@@ -257,7 +257,7 @@ fn entries_that_do_not_follow_prev_are_dropped() {
             ],
         ),
     ] {
-        assert!(cluster.inject(1, 2, 1, wrong).is_empty());
+        assert!(cluster.inject(1, 2, 1, malformed).is_empty());
         assert_eq!(cluster.status(2).last, log_id(1, 1));
     }
     assert_eq!(cluster.status(2).dropped_messages, 6);
@@ -266,7 +266,7 @@ fn entries_that_do_not_follow_prev_are_dropped() {
 /// Election Safety rules out a second leader in a term. A message that claims to be from one is
 /// dropped.
 #[test]
-fn a_second_leader_in_the_same_term_is_not_believed() {
+fn drops_second_leader_in_term() {
     let mut cluster = led_by_1();
     assert!(cluster.inject(3, 2, 1, append((1, 1), 1, vec![entry(2, 1, "x")])).is_empty());
     assert!(cluster.inject(3, 1, 1, append((1, 1), 1, vec![entry(2, 1, "x")])).is_empty());
@@ -275,7 +275,7 @@ fn a_second_leader_in_the_same_term_is_not_believed() {
 
 /// If the last append or its reply is lost, the next heartbeat detects it.
 #[test]
-fn losses_without_successors_are_found_by_a_heartbeat() {
+fn heartbeat_detects_tail_loss() {
     for lost in [n(2), n(1)] {
         let mut cluster = Cluster::new(&[1, 2]);
         cluster.elect(1);
@@ -289,7 +289,7 @@ fn losses_without_successors_are_found_by_a_heartbeat() {
 
 /// A slow follower disk does not cause retransmissions.
 #[test]
-fn a_slow_disk_is_not_taken_for_a_loss() {
+fn slow_disk_causes_no_resend() {
     let mut cluster = led_by_1();
     cluster.auto.persist = false;
     cluster.propose(1, "a");
@@ -307,7 +307,7 @@ fn a_slow_disk_is_not_taken_for_a_loss() {
 
 /// Without message loss, each command is sent to each follower exactly once.
 #[test]
-fn nothing_is_sent_twice_without_a_loss() {
+fn no_resend_without_loss() {
     let mut cluster = led_by_1();
     cluster.trace.clear();
     for command in 0..20 {
@@ -327,7 +327,7 @@ fn nothing_is_sent_twice_without_a_loss() {
 
 /// The window of unacknowledged appends is bounded, and acknowledgements reopen it.
 #[test]
-fn the_window_is_bounded_in_messages_and_bytes() {
+fn inflight_window_is_bounded() {
     for bytes in [false, true] {
         let mut cluster = Cluster::with(&[1, 2, 3], &[1, 2, 3], |config| {
             if bytes {
@@ -397,7 +397,7 @@ fn uncommitted_bytes_are_bounded() {
 
 /// A follower that applies slowly signals backpressure, and the leader pauses until it has room.
 #[test]
-fn a_follower_bounds_what_it_has_not_applied() {
+fn follower_bounds_unapplied_bytes() {
     let mut cluster = Cluster::with(&[1, 2, 3], &[1, 2, 3], |config| {
         if config.me == n(3) {
             config.max_unapplied_bytes = 300;
@@ -423,7 +423,7 @@ fn a_follower_bounds_what_it_has_not_applied() {
 
 /// A leader whose own state machine lags refuses proposals.
 #[test]
-fn a_leader_bounds_what_it_has_not_applied() {
+fn leader_bounds_unapplied_bytes() {
     let mut cluster =
         Cluster::with(&[1, 2, 3], &[1, 2, 3], |config| config.max_unapplied_bytes = 300);
     cluster.elect(1);
@@ -440,7 +440,7 @@ fn a_leader_bounds_what_it_has_not_applied() {
 
 /// Full storage refuses proposals up front, and affects nothing else.
 #[test]
-fn a_full_storage_refuses_proposals_and_nothing_else() {
+fn full_storage_refuses_only_proposals() {
     let mut cluster = led_by_1();
     let now = cluster.now;
     cluster.raft(1).set_storage_full(true);
@@ -458,7 +458,7 @@ fn a_full_storage_refuses_proposals_and_nothing_else() {
 /// Commands that free space may use the reserve, until only room for votes and configurations is
 /// left.
 #[test]
-fn a_full_storage_takes_what_frees_space_while_there_is_a_reserve() {
+fn reserve_accepts_freeing_proposals() {
     let mut cluster = led_by_1();
     let now = cluster.now;
     cluster.raft(1).set_storage_space(StorageSpace::Reserved);
@@ -474,7 +474,7 @@ fn a_full_storage_takes_what_frees_space_while_there_is_a_reserve() {
 
 /// A follower refuses proposals and returns the leader.
 #[test]
-fn a_follower_names_the_leader() {
+fn follower_redirects_to_leader() {
     let mut cluster = led_by_1();
     let now = cluster.now;
     let refused = cluster.raft(2).propose(now, b"x".to_vec()).unwrap_err();
@@ -483,7 +483,7 @@ fn a_follower_names_the_leader() {
 
 /// An idle group of three exchanges at most 34 heartbeats and replies per follower and second.
 #[test]
-fn an_idle_group_is_quiet() {
+fn idle_group_sends_only_heartbeats() {
     let mut cluster = led_by_1();
     cluster.run_all(ms(100));
     cluster.trace.clear();

@@ -11,7 +11,7 @@ use crate::disk::{Disk, Machine};
 
 /// §5.5: a restarted replica has lost nothing that it acknowledged.
 #[test]
-fn everything_survives_a_crash_of_all() {
+fn survives_crash_of_all_nodes() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     for command in 0..5 {
@@ -30,7 +30,7 @@ fn everything_survives_a_crash_of_all() {
 
 /// The state machine resumes after its applied index.
 #[test]
-fn entries_are_applied_once_also_across_a_restart() {
+fn applies_once_across_restart() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     for command in 0..5 {
@@ -57,30 +57,30 @@ fn entry(index: u64, term: u64) -> Entry<Vec<u8>> {
 
 /// Inconsistent recovered state is rejected with a specific error, without a panic.
 #[test]
-fn an_unsound_recovery_is_refused() {
-    let sound = || Recovered {
+fn rejects_inconsistent_state() {
+    let valid = || Recovered {
         hard_state: HardState { term: Term(3), vote: None },
         base: Some(Base { id: log_id(4, 2), ..Base::default() }),
         entries: vec![entry(5, 2), entry(6, 3)],
         applied: Index(5),
         ..Recovered::default()
     };
-    assert_eq!(start(sound()), Ok(()));
-    let gap = Recovered { entries: vec![entry(5, 2), entry(7, 3)], ..sound() };
+    assert_eq!(start(valid()), Ok(()));
+    let gap = Recovered { entries: vec![entry(5, 2), entry(7, 3)], ..valid() };
     assert_eq!(start(gap), Err(RestartError::Gap { at: Index(6) }));
-    let back = Recovered { entries: vec![entry(5, 3), entry(6, 2)], ..sound() };
-    assert_eq!(start(back), Err(RestartError::Gap { at: Index(6) }));
-    let ahead = Recovered { entries: vec![entry(5, 4)], ..sound() };
+    let decreasing = Recovered { entries: vec![entry(5, 3), entry(6, 2)], ..valid() };
+    assert_eq!(start(decreasing), Err(RestartError::Gap { at: Index(6) }));
+    let ahead = Recovered { entries: vec![entry(5, 4)], ..valid() };
     assert_eq!(start(ahead), Err(RestartError::TermAhead { id: log_id(5, 4) }));
     for applied in [3, 7] {
-        let recovered = Recovered { applied: Index(applied), ..sound() };
+        let recovered = Recovered { applied: Index(applied), ..valid() };
         assert!(matches!(start(recovered), Err(RestartError::Applied { .. })));
     }
     let mut malformed = membership(&[1, 2], &[]);
     malformed.voters.reverse();
     let entries = vec![Entry { id: log_id(5, 2), data: EntryData::Membership(malformed.into()) }];
     assert!(matches!(
-        start(Recovered { entries, ..sound() }),
+        start(Recovered { entries, ..valid() }),
         Err(RestartError::Membership { .. })
     ));
 }
@@ -88,7 +88,7 @@ fn an_unsound_recovery_is_refused() {
 /// Applied entries may be recovered as stored runs without being loaded. The runs are validated
 /// too.
 #[test]
-fn entries_that_are_only_named_are_part_of_the_log() {
+fn recovers_stored_runs() {
     let run =
         |first, last, term| StoredRun { first: Index(first), last: log_id(last, term), bytes: 9 };
     let recovered = |runs: &[StoredRun], entries: &[Entry<Vec<u8>>], applied| Recovered {
@@ -99,13 +99,13 @@ fn entries_that_are_only_named_are_part_of_the_log() {
         applied: Index(applied),
     };
     let runs = [run(5, 9, 1), run(10, 12, 2)];
-    let sound = recovered(&runs, &[entry(13, 2), entry(14, 3)], 12);
+    let valid = recovered(&runs, &[entry(13, 2), entry(14, 3)], 12);
     let terms = [(3, None), (4, Some(1)), (9, Some(1)), (10, Some(2)), (14, Some(3)), (15, None)];
     for (index, term) in terms {
-        assert_eq!(sound.term_at(Index(index)), term.map(Term), "{index}");
+        assert_eq!(valid.term_at(Index(index)), term.map(Term), "{index}");
     }
-    assert_eq!(sound.last(), log_id(14, 3));
-    let raft = Raft::new(Config::new(n(1)), sound, 1, Instant(0)).expect("it is sound");
+    assert_eq!(valid.last(), log_id(14, 3));
+    let raft = Raft::new(Config::new(n(1)), valid, 1, Instant(0)).expect("valid state");
     let status = raft.status();
     assert_eq!((status.last, status.first, status.applied), (log_id(14, 3), Index(5), Index(12)));
 
@@ -124,7 +124,7 @@ fn entries_that_are_only_named_are_part_of_the_log() {
 
 /// Invalid timeouts and limits are rejected.
 #[test]
-fn an_unsound_configuration_is_refused() {
+fn rejects_invalid_config() {
     let config = |change: fn(&mut Config)| {
         let mut config = Config::new(n(1));
         change(&mut config);
@@ -139,7 +139,7 @@ fn an_unsound_configuration_is_refused() {
 
 /// A replica that is waiting to be added stays passive.
 #[test]
-fn an_empty_replica_waits() {
+fn empty_replica_stays_passive() {
     let mut cluster = Cluster::with(&[1], &[], |_| {});
     assert_eq!(cluster.next_deadline(), Some(Instant::MAX));
     cluster.now = cluster.now + ms(10_000);
@@ -151,10 +151,11 @@ fn an_empty_replica_waits() {
 
 /// A bootstrapped replica can restart from its first write batch alone.
 #[test]
-fn the_first_batch_of_a_founder_has_the_initial_configuration() {
+fn bootstrap_persists_initial_configuration() {
     let now = Instant(0);
     let group = membership(&[1, 2, 3], &[]);
-    let mut raft = Raft::<Vec<u8>>::found(Config::new(n(1)), group.clone(), 1, now).expect("sound");
+    let mut raft =
+        Raft::<Vec<u8>>::found(Config::new(n(1)), group.clone(), 1, now).expect("valid state");
     let outputs = std::iter::from_fn(|| raft.poll(now));
     let batches = outputs.filter_map(|output| match output {
         Output::Write(batch) => Some(batch),
@@ -163,13 +164,14 @@ fn the_first_batch_of_a_founder_has_the_initial_configuration() {
     let base = batches.filter_map(|batch| batch.base().cloned()).next().expect("a base");
     assert_eq!(*base.membership, group);
     let recovered = Recovered { base: Some(base), ..Recovered::default() };
-    let again = Raft::<Vec<u8>>::new(Config::new(n(1)), recovered, 2, now).expect("sound");
-    assert_eq!(*again.membership(), group);
+    let restarted =
+        Raft::<Vec<u8>>::new(Config::new(n(1)), recovered, 2, now).expect("valid state");
+    assert_eq!(*restarted.membership(), group);
 }
 
 /// The leader reports a voter that returns with a wiped disk under its old identity.
 #[test]
-fn a_member_that_lost_its_storage_is_named() {
+fn reports_member_with_lost_storage() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     for command in 0..5 {
@@ -189,6 +191,6 @@ fn a_member_that_lost_its_storage_is_named() {
     node.machine = Machine::default();
     cluster.start_node(3);
     cluster.run_all(ms(500));
-    let named: Vec<_> = cluster.raft(1).members_with_lost_storage().collect();
-    assert_eq!(named, [n(3)]);
+    let reported: Vec<_> = cluster.raft(1).members_with_lost_storage().collect();
+    assert_eq!(reported, [n(3)]);
 }

@@ -74,7 +74,7 @@ fn entry(entry: &Entry<Vec<u8>>) -> String {
 
 pub fn membership(membership: &Membership) -> String {
     let list =
-        |members: &[Member]| members.iter().map(|&one| member(one)).collect::<Vec<_>>().join(" ");
+        |members: &[Member]| members.iter().copied().map(member).collect::<Vec<_>>().join(" ");
     let mut text = format!("voters({})", list(&membership.voters));
     if membership.is_joint() {
         text += &format!(" outgoing({})", list(&membership.outgoing));

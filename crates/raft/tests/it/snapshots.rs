@@ -29,21 +29,21 @@ fn chunks(cluster: &Cluster) -> Vec<&str> {
 
 /// §7: a follower that needs compacted entries receives a snapshot, then the rest of the log.
 #[test]
-fn a_lagging_follower_gets_a_snapshot() {
+fn lagging_follower_gets_snapshot() {
     let mut cluster = behind();
     cluster.run_all(ms(200));
     cluster.propose(1, "after");
     cluster.deliver_all();
     assert_eq!(cluster.commands(), [11, 11, 11]);
-    let all = chunks(&cluster);
-    assert_eq!(all[0], "11@1 bytes 0..10 of 24");
-    assert_eq!(all[1], "11@1 bytes 10..20 of 24");
-    assert_eq!(all[2], "11@1 bytes 20..24 of 24");
+    let sent = chunks(&cluster);
+    assert_eq!(sent[0], "11@1 bytes 0..10 of 24");
+    assert_eq!(sent[1], "11@1 bytes 10..20 of 24");
+    assert_eq!(sent[2], "11@1 bytes 20..24 of 24");
 }
 
 /// A snapshot includes the configuration.
 #[test]
-fn a_snapshot_holds_the_configuration() {
+fn snapshot_includes_configuration() {
     let mut cluster = Cluster::with(&[1, 2, 3, 4], &[1, 2, 3], |_| {});
     cluster.elect(1);
     cluster.change(1, &[1, 2, 3], &[4]);
@@ -57,7 +57,7 @@ fn a_snapshot_holds_the_configuration() {
 
 /// After a lost chunk, the transfer resumes at that chunk.
 #[test]
-fn a_transfer_resumes_after_a_loss() {
+fn transfer_resumes_after_loss() {
     let mut cluster = behind();
     cluster.run_until("bytes 10..20 of 24");
     cluster.net.clear();
@@ -73,7 +73,7 @@ fn a_transfer_resumes_after_a_loss() {
 
 /// A lost chunk is also resent while reads keep triggering heartbeat rounds.
 #[test]
-fn a_transfer_resumes_while_reads_go_on() {
+fn transfer_resumes_during_reads() {
     let mut cluster = behind();
     cluster.run_until("bytes 10..20 of 24");
     cluster.net.clear();
@@ -87,12 +87,12 @@ fn a_transfer_resumes_while_reads_go_on() {
 /// The leader retains the log after the snapshot during a follower's short outage, but not during a
 /// long one.
 #[test]
-fn the_log_that_follows_a_snapshot_is_kept_for_a_while() {
-    for (away, is_kept) in [(ms(5_000), true), (ms(15_000), false)] {
+fn log_is_pinned_during_short_outage() {
+    for (outage, is_kept) in [(ms(5_000), true), (ms(15_000), false)] {
         let mut cluster = behind();
         cluster.run_until("bytes 10..20 of 24");
         cluster.net.clear();
-        cluster.run(away, isolate(3));
+        cluster.run(outage, isolate(3));
         for command in 0..10 {
             cluster.propose(1, &command.to_string());
             cluster.deliver(isolate(3));
@@ -102,14 +102,14 @@ fn the_log_that_follows_a_snapshot_is_kept_for_a_while() {
         cluster.trace.clear();
         cluster.run_all(ms(2000));
         assert_eq!(cluster.commands(), [20, 20, 20]);
-        let got = chunks(&cluster);
-        assert_eq!(got.iter().all(|chunk| chunk.starts_with("11@1")), is_kept, "{got:?}");
+        let sent = chunks(&cluster);
+        assert_eq!(sent.iter().all(|chunk| chunk.starts_with("11@1")), is_kept, "{sent:?}");
     }
 }
 
 /// A member that is removed during a transfer does not pin the log.
 #[test]
-fn who_was_removed_does_not_hold_the_log() {
+fn removed_member_does_not_pin_log() {
     let mut cluster = behind();
     cluster.run_until("bytes 10..20 of 24");
     cluster.net.clear();
@@ -125,7 +125,7 @@ fn who_was_removed_does_not_hold_the_log() {
 
 /// A transfer resumes under a new leader if that leader has an identical snapshot.
 #[test]
-fn a_transfer_resumes_under_another_leader() {
+fn transfer_resumes_under_new_leader() {
     for same in [true, false] {
         let mut cluster = behind();
         let second = cluster.at(n(2));
@@ -142,12 +142,12 @@ fn a_transfer_resumes_under_another_leader() {
         cluster.build_snapshot(second);
         cluster.run_all(ms(2000));
         assert_eq!(cluster.leader(), Some(n(2)));
-        let got: Vec<_> = chunks(&cluster).iter().map(|chunk| chunk.to_string()).collect();
+        let sent: Vec<_> = chunks(&cluster).iter().map(|chunk| chunk.to_string()).collect();
         if same {
             // The reply to the first chunk skips ahead to the missing bytes.
-            assert_eq!(got, ["11@1 bytes 0..10 of 24", "11@1 bytes 20..24 of 24"]);
+            assert_eq!(sent, ["11@1 bytes 0..10 of 24", "11@1 bytes 20..24 of 24"]);
         } else {
-            assert_eq!(got.len(), 3, "{got:?}");
+            assert_eq!(sent.len(), 3, "{sent:?}");
         }
         assert_eq!(cluster.commands()[1], cluster.commands()[2]);
     }
@@ -155,7 +155,7 @@ fn a_transfer_resumes_under_another_leader() {
 
 /// A snapshot is acknowledged once it is installed and the new log base is durable.
 #[test]
-fn a_snapshot_is_acknowledged_when_it_is_durable() {
+fn snapshot_is_acked_after_sync() {
     let mut cluster = behind();
     cluster.auto.persist = false;
     cluster.run_all(ms(40));
@@ -171,7 +171,7 @@ fn a_snapshot_is_acknowledged_when_it_is_durable() {
 /// A crash between the installation and the new log base restores the old state, and the transfer
 /// restarts.
 #[test]
-fn a_crash_before_the_new_start_is_durable_forgets_the_snapshot() {
+fn crash_before_new_base_discards_snapshot() {
     let mut cluster = behind();
     cluster.auto.persist = false;
     cluster.run_all(ms(40));
@@ -185,7 +185,7 @@ fn a_crash_before_the_new_start_is_durable_forgets_the_snapshot() {
 
 /// Writes continue during a transfer, and the leader retains the entries after the snapshot.
 #[test]
-fn writes_go_on_during_a_transfer() {
+fn writes_continue_during_transfer() {
     let mut cluster = behind();
     cluster.run(ms(31), |_, to| to == n(1));
     for command in 0..10 {
@@ -201,7 +201,7 @@ fn writes_go_on_during_a_transfer() {
 
 /// An unreadable snapshot is rebuilt.
 #[test]
-fn an_unreadable_snapshot_is_replaced() {
+fn unreadable_snapshot_is_rebuilt() {
     let mut cluster = behind();
     cluster.auto.snapshots = false;
     cluster.run_all(ms(200));
@@ -209,8 +209,8 @@ fn an_unreadable_snapshot_is_replaced() {
     let now = cluster.now;
     cluster.raft(1).snapshot_built(now, None);
     cluster.run_all(ms(200));
-    let asked = cluster.trace.iter().filter(|line| *line == "n1 builds a snapshot").count();
-    assert_eq!(asked, 2, "it is asked for again");
+    let requests = cluster.trace.iter().filter(|line| *line == "n1 builds a snapshot").count();
+    assert_eq!(requests, 2, "the build is retried");
     cluster.build_snapshot(0);
     cluster.drain(0);
     cluster.run_all(ms(200));
@@ -219,7 +219,7 @@ fn an_unreadable_snapshot_is_replaced() {
 
 /// An old snapshot never replaces a newer state.
 #[test]
-fn an_old_snapshot_is_not_installed() {
+fn obsolete_snapshot_is_not_installed() {
     let mut cluster = behind();
     cluster.run_all(ms(200));
     cluster.propose(1, "newer");
@@ -240,7 +240,7 @@ fn an_old_snapshot_is_not_installed() {
 
 /// Compaction stops at the applied index, and the group continues from the remaining log.
 #[test]
-fn compaction_stops_at_what_is_applied() {
+fn compaction_stops_at_applied_index() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -258,7 +258,7 @@ fn compaction_stops_at_what_is_applied() {
 
 /// An append that starts before the follower's base is accepted from the base on.
 #[test]
-fn an_append_from_before_the_log_is_cut() {
+fn append_before_base_is_trimmed() {
     let mut cluster = behind();
     cluster.run_all(ms(200));
     let entries: Vec<_> = (1..=12)
@@ -273,7 +273,7 @@ fn an_append_from_before_the_log_is_cut() {
 
 /// A live follower that stops writing chunks pins the leader's log only for a limited time.
 #[test]
-fn a_transfer_that_stands_still_does_not_hold_the_log() {
+fn stalled_transfer_does_not_pin_log() {
     let mut cluster = behind();
     cluster.run_until("bytes 10..20 of 24");
     let chunks = |message: &Message<Vec<u8>>| matches!(message.body, Body::Snapshot { .. });
@@ -290,12 +290,12 @@ fn a_transfer_that_stands_still_does_not_hold_the_log() {
             return;
         }
     }
-    panic!("the log is held for ever: {first:?}");
+    panic!("the log stays pinned: {first:?}");
 }
 
 /// Compaction returns the last compacted index.
 #[test]
-fn a_compaction_answers_where_it_ended() {
+fn compaction_returns_last_index() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.propose(1, "a");

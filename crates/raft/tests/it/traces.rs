@@ -32,23 +32,22 @@ use crate::show;
 
 #[test]
 fn traces() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/traces");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/traces");
     let update = std::env::var_os("UPDATE_TRACES").is_some();
-    let mut files: Vec<_> =
-        fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut files: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     files.sort();
     assert!(files.len() >= 20, "traces are missing");
-    let mut wrong = Vec::new();
+    let mut mismatches = Vec::new();
     for file in files {
         let expected = fs::read_to_string(&file).unwrap();
         let name = file.file_name().unwrap().to_string_lossy().into_owned();
-        assert!(expected.starts_with("# "), "{name} does not begin with its story");
+        assert!(expected.starts_with("# "), "{name} does not start with a description");
         let actual = replay(&expected);
         if update {
             fs::write(&file, &actual).unwrap();
         } else if actual != expected {
             let line = actual.lines().zip(expected.lines()).take_while(|(a, b)| a == b).count();
-            wrong.push(format!(
+            mismatches.push(format!(
                 "{name}:{}: expected {:?}, got {:?}",
                 line + 1,
                 expected.lines().nth(line),
@@ -56,7 +55,7 @@ fn traces() {
             ));
         }
     }
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
 }
 
 fn replay(script: &str) -> String {
@@ -82,8 +81,11 @@ fn replay(script: &str) -> String {
 
 fn execute(cluster: &mut Cluster, command: &str) {
     let words: Vec<&str> = command.split_whitespace().collect();
-    let number = |at: usize| -> u64 {
-        words.get(at).and_then(|word| word.parse().ok()).unwrap_or_else(|| panic!("{command}"))
+    let number = |position: usize| -> u64 {
+        words
+            .get(position)
+            .and_then(|word| word.parse().ok())
+            .unwrap_or_else(|| panic!("{command}"))
     };
     let now = cluster.now;
     match words[0] {
@@ -121,16 +123,16 @@ fn execute(cluster: &mut Cluster, command: &str) {
         "deliver" => match words.get(1) {
             None => cluster.deliver_all(),
             Some(link) => {
-                while let Some(place) = find(cluster, link) {
-                    cluster.deliver_at(place);
+                while let Some(index) = find(cluster, link) {
+                    cluster.deliver_at(index);
                 }
             }
         },
         "lose" => match words.get(1) {
             None => cluster.net.clear(),
             Some(link) => {
-                while let Some(place) = find(cluster, link) {
-                    let message = cluster.net.remove(place).unwrap();
+                while let Some(index) = find(cluster, link) {
+                    let message = cluster.net.remove(index).unwrap();
                     cluster.trace.push(format!("lost: {}", show::message(&message)));
                 }
             }
@@ -147,10 +149,10 @@ fn execute(cluster: &mut Cluster, command: &str) {
             }
         }
         "persist" => {
-            let at = cluster.at(n(number(1)));
+            let position = cluster.at(n(number(1)));
             let count = words.get(2).map_or(usize::MAX, |word| word.parse().unwrap());
-            cluster.persist(at, count);
-            cluster.drain(at);
+            cluster.persist(position, count);
+            cluster.drain(position);
         }
         "silent" => {
             let silent = n(number(1));
@@ -163,9 +165,9 @@ fn execute(cluster: &mut Cluster, command: &str) {
         "start" => cluster.start_node(number(1)),
         "compact" => cluster.compact(number(1)),
         "build" => {
-            let at = cluster.at(n(number(1)));
-            cluster.build_snapshot(at);
-            cluster.drain(at);
+            let position = cluster.at(n(number(1)));
+            cluster.build_snapshot(position);
+            cluster.drain(position);
         }
         "status" => {
             let status = cluster.status(number(1));
@@ -191,8 +193,8 @@ fn execute(cluster: &mut Cluster, command: &str) {
 }
 
 fn drain(cluster: &mut Cluster, node: u64) {
-    let at = cluster.at(n(node));
-    cluster.drain(at);
+    let position = cluster.at(n(node));
+    cluster.drain(position);
 }
 
 fn create(words: &[&str]) -> Cluster {
@@ -280,8 +282,8 @@ fn body(words: &[&str]) -> Body<Vec<u8>> {
                 words.iter().filter(|word| word.starts_with(|c: char| c.is_ascii_digit()));
             let entries: Vec<_> = entries
                 .map(|word| {
-                    let (at, command) = word.split_once('=').unwrap();
-                    Entry { id: id(at), data: EntryData::Command(command.into()) }
+                    let (position, command) = word.split_once('=').unwrap();
+                    Entry { id: id(position), data: EntryData::Command(command.into()) }
                 })
                 .collect();
             Body::Append {

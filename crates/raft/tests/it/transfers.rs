@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, isolate, ms, n};
 
 /// An up-to-date target campaigns immediately, and wins without waiting for a timeout.
 #[test]
-fn leadership_is_handed_over_at_once() {
+fn transfer_needs_no_timeout() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.run_all(ms(50));
@@ -21,7 +21,7 @@ fn leadership_is_handed_over_at_once() {
 
 /// A lagging target catches up first, and proposals are refused in the meantime.
 #[test]
-fn a_lagging_target_catches_up_first() {
+fn lagging_target_catches_up_first() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.propose(1, "a");
@@ -38,7 +38,7 @@ fn a_lagging_target_catches_up_first() {
 
 /// A transfer is aborted after an election timeout, and the leader continues.
 #[test]
-fn a_transfer_that_fails_is_given_up() {
+fn failed_transfer_times_out() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.crash_node(3);
@@ -51,7 +51,7 @@ fn a_transfer_that_fails_is_given_up() {
 
 /// Only the leader can start a transfer, only to a voter, and only one at a time.
 #[test]
-fn a_transfer_is_refused_where_it_makes_no_sense() {
+fn rejects_invalid_transfer() {
     let mut cluster = Cluster::with(&[1, 2, 3, 4], &[1, 2, 3], |_| {});
     cluster.elect(1);
     cluster.change(1, &[1, 2, 3], &[4]);
@@ -62,13 +62,13 @@ fn a_transfer_is_refused_where_it_makes_no_sense() {
     assert!(matches!(cluster.raft(2).transfer(now, 3.into()), Err(TransferError::Refused(_))));
     assert_eq!(cluster.raft(1).transfer(now, 1.into()), Ok(()));
     assert_eq!(cluster.raft(1).transfer(now, 2.into()), Ok(()));
-    let again = cluster.raft(1).transfer(now, 3.into());
-    assert_eq!(again, Err(TransferError::Refused(Reason::Transferring)));
+    let second = cluster.raft(1).transfer(now, 3.into());
+    assert_eq!(second, Err(TransferError::Refused(Reason::Transferring)));
 }
 
 /// `TimeoutNow` is accepted only from the current term's leader.
 #[test]
-fn a_stray_timeout_now_is_ignored() {
+fn ignores_stray_timeout_now() {
     let mut cluster = Cluster::new(&[1, 2, 3]);
     cluster.elect(1);
     cluster.inject(3, 2, 1, Body::TimeoutNow);

@@ -46,7 +46,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1000, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn messages_come_back(message in fuzz::message()) {
+    fn messages_round_trip(message in fuzz::message()) {
         let bytes = encode(&message);
         match decode(&bytes) {
             Ok(decoded) => {
@@ -62,20 +62,20 @@ proptest! {
     }
 
     #[test]
-    fn entries_come_back(list in prop::collection::vec(fuzz::entry(), 0..5)) {
-        let sound: Vec<_> = list.into_iter().filter(is_sound_entry).collect();
+    fn entries_round_trip(list in prop::collection::vec(fuzz::entry(), 0..5)) {
+        let valid: Vec<_> = list.into_iter().filter(is_sound_entry).collect();
         let mut bytes = Vec::new();
-        sound.iter().for_each(|entry| wire::encode_entry(entry, &mut bytes));
-        let mut at = 0;
-        for entry in &sound {
-            let decoded = wire::decode_entry(&bytes, &mut at, |range| bytes[range].to_vec());
+        valid.iter().for_each(|entry| wire::encode_entry(entry, &mut bytes));
+        let mut offset = 0;
+        for entry in &valid {
+            let decoded = wire::decode_entry(&bytes, &mut offset, |range| bytes[range].to_vec());
             prop_assert_eq!(decoded.as_ref(), Ok(entry));
         }
-        prop_assert_eq!(at, bytes.len());
+        prop_assert_eq!(offset, bytes.len());
     }
 
     #[test]
-    fn snapshot_descriptions_come_back(meta in fuzz::meta()) {
+    fn snapshot_meta_round_trips(meta in fuzz::meta()) {
         prop_assume!(meta.membership.is_well_formed());
         let mut bytes = Vec::new();
         wire::encode_snapshot_meta(&meta, &mut bytes);
@@ -85,38 +85,41 @@ proptest! {
     /// Truncated or extended input is an error. Input with a changed byte is an error or another
     /// message.
     #[test]
-    fn damage_is_survived(message in fuzz::message(), place: usize, bits in 1u8..) {
+    fn corrupt_input_does_not_panic(message in fuzz::message(), position: usize, bits in 1u8..) {
         let mut bytes = encode(&message);
-        let place = place % bytes.len();
+        let position = position % bytes.len();
         prop_assert!(decode(&bytes[..place]).is_err());
         bytes.push(0);
         prop_assert!(decode(&bytes).is_err());
         bytes.pop();
-        bytes[place] ^= bits;
+        bytes[position] ^= bits;
         let _ = decode(&bytes);
     }
 
     #[test]
-    fn noise_is_survived(mut bytes in prop::collection::vec(any::<u8>(), 0..300), kind in 1u8..16) {
+    fn random_bytes_do_not_panic(
+        mut bytes in prop::collection::vec(any::<u8>(), 0..300),
+        kind in 1u8..16,
+    ) {
         let _ = decode(&bytes);
         if bytes.len() > 2 {
             (bytes[0], bytes[1]) = (wire::VERSION, kind);
         }
         let _ = decode(&bytes);
-        let mut at = 0;
-        let _ = wire::decode_entry(&bytes, &mut at, |range| bytes[range].to_vec());
+        let mut offset = 0;
+        let _ = wire::decode_entry(&bytes, &mut offset, |range| bytes[range].to_vec());
         let _ = wire::decode_base(&bytes, &mut 0);
         let _ = wire::decode_hard_state(&bytes, &mut 0);
         let _ = wire::decode_membership(&bytes, &mut 0);
-        let _ = wire::decode_snapshot_meta(&bytes, &mut at);
-        at = usize::MAX;
-        let _ = wire::decode_membership(&bytes, &mut at);
+        let _ = wire::decode_snapshot_meta(&bytes, &mut offset);
+        offset = usize::MAX;
+        let _ = wire::decode_membership(&bytes, &mut offset);
     }
 }
 
 /// A length that exceeds the input is rejected without allocating.
 #[test]
-fn a_claimed_length_is_not_believed() {
+fn rejects_oversized_length() {
     let append =
         Body::Append { session: 1, prev: log_id(0, 0), commit: 0.into(), entries: vec![].into() };
     let message = Message { from: n(1), to: n(2), term: Term(1), body: append };
@@ -128,7 +131,7 @@ fn a_claimed_length_is_not_believed() {
 
 /// The error for an unknown version includes that version.
 #[test]
-fn another_version_is_refused_by_name() {
+fn rejects_unknown_version() {
     let mut bytes =
         encode(&Message { from: n(1), to: n(2), term: Term(1), body: Body::TimeoutNow });
     bytes[0] = 9;
@@ -137,7 +140,7 @@ fn another_version_is_refused_by_name() {
 }
 
 #[test]
-fn states_come_back() {
+fn persistent_state_round_trips() {
     let base = Base {
         id: log_id(7, 3),
         membership: membership(&[1, 2, 3], &[4]).into(),
@@ -149,17 +152,17 @@ fn states_come_back() {
         wire::encode_hard_state(&state, &mut bytes);
         wire::encode_base(&base, &mut bytes);
         wire::encode_membership(&base.membership, &mut bytes);
-        let mut at = 0;
-        assert_eq!(wire::decode_hard_state(&bytes, &mut at), Ok(state));
-        assert_eq!(wire::decode_base(&bytes, &mut at).as_ref(), Ok(&base));
-        assert_eq!(wire::decode_membership(&bytes, &mut at).as_ref(), Ok(&*base.membership));
-        assert_eq!(at, bytes.len());
+        let mut offset = 0;
+        assert_eq!(wire::decode_hard_state(&bytes, &mut offset), Ok(state));
+        assert_eq!(wire::decode_base(&bytes, &mut offset).as_ref(), Ok(&base));
+        assert_eq!(wire::decode_membership(&bytes, &mut offset).as_ref(), Ok(&*base.membership));
+        assert_eq!(offset, bytes.len());
     }
 }
 
 /// Pins the format byte by byte. Changing it requires a new [`wire::VERSION`].
 #[test]
-fn the_format_does_not_change_by_accident() {
+fn format_is_stable() {
     let entries = vec![
         Entry { id: log_id(8, 3), data: EntryData::Command(b"ab".to_vec()) },
         Entry { id: log_id(9, 3), data: EntryData::Noop },
