@@ -1,18 +1,18 @@
-//! Bug injection for mutation tests (see `kontiki_types::plant`).
+//! Bug injection for mutation tests (see `kontiki_types::injection`).
 //!
 //! The simulator injects a bug process-wide. This crate's tests inject it per thread, to verify
 //! that the model checker detects it. In all other builds, [`injected`] is constant `false` and
 //! compiles away.
 
-pub(crate) use kontiki_types::plant::InjectedBug;
+pub(crate) use kontiki_types::injection::InjectedBug;
 #[cfg(not(test))]
-pub(crate) use kontiki_types::plant::injected;
+pub(crate) use kontiki_types::injection::injected;
 
 #[cfg(test)]
-pub(crate) use on::{InjectionGuard, injected};
+pub(crate) use per_thread::{InjectionGuard, injected};
 
 #[cfg(test)]
-mod on {
+mod per_thread {
     use std::cell::Cell;
 
     use super::InjectedBug;

@@ -227,7 +227,7 @@ mod tests {
     use crate::{Controller, OwnedSlots};
 
     #[test]
-    fn calls_queries_and_answers_survive_their_bytes() {
+    fn messages_round_trip() {
         let group = GroupRef { id: GroupId(3), joined: 7 };
         let op = Op::Join { groups: vec![(GroupId(2), vec![NodeId(1), NodeId(9)])] };
         for call in [Call::Decide { op }, Call::Share { group, controller: NodeId(3) }] {
@@ -241,11 +241,11 @@ mod tests {
         let query = Query::Import { tag: Tag::default(), slots: slots.clone() };
         assert_eq!(Query::from_bytes(&query.to_bytes()), Ok(query));
         let status = OwnedSlots::new(group).status(Tag::default(), &slots, LogTime(5));
-        let told = Told::Carried { verdict: Verdict::Void(crate::Void::Old), status };
-        assert_eq!(Told::from_bytes(&told.to_bytes()), Ok(told));
+        let response = Told::Carried { verdict: Verdict::Void(crate::Void::Old), status };
+        assert_eq!(Told::from_bytes(&response.to_bytes()), Ok(response));
         let controller = Controller::adopting(GroupId(1), vec![NodeId(4)]);
-        let found = Some(controller.configuration().clone());
-        let answer = Answer::Configuration { found, oldest: Epoch(0) };
+        let configuration = Some(controller.configuration().clone());
+        let answer = Answer::Configuration { found: configuration, oldest: Epoch(0) };
         assert_eq!(Answer::from_bytes(&answer.to_bytes()), Ok(answer));
     }
 }

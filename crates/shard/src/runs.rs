@@ -61,11 +61,11 @@ impl<T: Copy + Eq> Runs<T> {
         *self = runs;
     }
 
-    /// Returns the slots whose value satisfies `wanted`.
-    pub(crate) fn select(&self, mut wanted: impl FnMut(T) -> bool) -> SlotSet {
+    /// Returns the slots whose value satisfies `predicate`.
+    pub(crate) fn select(&self, mut predicate: impl FnMut(T) -> bool) -> SlotSet {
         let mut set = SlotSet::empty();
         for (first, last, value) in self.iter() {
-            if wanted(value) {
+            if predicate(value) {
                 set.push(first, last);
             }
         }
@@ -89,21 +89,21 @@ impl<T: Wire + Copy + Eq> Wire for Runs<T> {
         }
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
         const BROKEN: BadBytes = BadBytes::Broken("runs of slots that are not a slot map");
-        let mut all = Self { runs: Vec::new() };
-        let mut at = 0u16;
-        for _ in 0..from.number()? {
-            let length = u16::try_from(from.number()?).map_err(|_| BROKEN)?;
-            let end = at.checked_add(length).filter(|end| *end > at && *end <= SLOTS);
-            let value = T::take(from)?;
-            if all.runs.last().is_some_and(|(_, last)| *last == value) {
+        let mut map = Self { runs: Vec::new() };
+        let mut start = 0u16;
+        for _ in 0..reader.number()? {
+            let length = u16::try_from(reader.number()?).map_err(|_| BROKEN)?;
+            let end = start.checked_add(length).filter(|end| *end > start && *end <= SLOTS);
+            let value = T::take(reader)?;
+            if map.runs.last().is_some_and(|(_, last)| *last == value) {
                 return Err(BROKEN);
             }
-            all.runs.push((at, value));
-            at = end.ok_or(BROKEN)?;
+            map.runs.push((start, value));
+            start = end.ok_or(BROKEN)?;
         }
-        if at == SLOTS { Ok(all) } else { Err(BROKEN) }
+        if start == SLOTS { Ok(map) } else { Err(BROKEN) }
     }
 }
 
@@ -118,10 +118,10 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn runs_are_the_function_that_they_stand_for(
+        fn runs_match_array_model(
             changes in prop::collection::vec((0..SLOTS, 0..400u16, 0..SLOTS, 0..3u64), 0..20)
         ) {
-            let mut plain = vec![0; usize::from(SLOTS)];
+            let mut model = vec![0; usize::from(SLOTS)];
             let mut runs = Runs::filled(0);
             for (first, length, other, value) in changes {
                 let last = (first + length).min(SLOTS - 1);
@@ -129,17 +129,17 @@ mod tests {
                 let slots: SlotSet = slots.collect();
                 runs.change(&slots, |old| old / 2 + value);
                 for slot in slots.iter() {
-                    let old = &mut plain[usize::from(slot.get())];
+                    let old = &mut model[usize::from(slot.get())];
                     *old = *old / 2 + value;
                 }
             }
-            for (number, value) in plain.iter().enumerate() {
+            for (number, value) in model.iter().enumerate() {
                 prop_assert_eq!(runs.get(Slot::new(number as u16).unwrap()), *value);
             }
-            prop_assert!(runs.runs.windows(2).all(|two| two[0].1 != two[1].1));
+            prop_assert!(runs.runs.windows(2).all(|pair| pair[0].1 != pair[1].1));
             prop_assert_eq!(from_bytes::<Runs<u64>>(1, &to_bytes(1, &runs)), Ok(runs.clone()));
-            let some = runs.select(|value| value == 1);
-            prop_assert_eq!(some.len(), plain.iter().filter(|value| **value == 1).count());
+            let selected = runs.select(|value| value == 1);
+            prop_assert_eq!(selected.len(), model.iter().filter(|value| **value == 1).count());
         }
     }
 }

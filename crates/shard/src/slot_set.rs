@@ -73,7 +73,7 @@ impl SlotSet {
     /// Returns whether the set contains `slot`.
     pub fn contains(&self, slot: Slot) -> bool {
         let after = self.ranges.partition_point(|(first, _)| *first <= slot.get());
-        let range = after.checked_sub(1).and_then(|at| self.ranges.get(at));
+        let range = after.checked_sub(1).and_then(|index| self.ranges.get(index));
         range.is_some_and(|(_, last)| slot.get() <= *last)
     }
 
@@ -105,8 +105,8 @@ impl FromIterator<Slot> for SlotSet {
 impl fmt::Display for SlotSet {
     /// Formats the set in command-line syntax: `0-4095,5000`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (first, last)) in self.ranges.iter().enumerate() {
-            let comma = if at > 0 { "," } else { "" };
+        for (index, (first, last)) in self.ranges.iter().enumerate() {
+            let comma = if index > 0 { "," } else { "" };
             if first == last {
                 write!(f, "{comma}{first}")?;
             } else {
@@ -152,22 +152,22 @@ impl Wire for SlotSet {
     /// length minus one.
     fn put(&self, out: &mut Vec<u8>) {
         put_varint(out, self.ranges.len() as u64);
-        let mut at = 0;
+        let mut previous_end = 0;
         for (first, last) in &self.ranges {
-            put_varint(out, u64::from(first - at));
+            put_varint(out, u64::from(first - previous_end));
             put_varint(out, u64::from(last - first));
-            at = *last;
+            previous_end = *last;
         }
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
         const BROKEN: BadBytes = BadBytes::Broken("ranges of slots out of order");
         let mut set = Self::empty();
-        for at in 0..from.number()? {
+        for index in 0..reader.number()? {
             let before = set.ranges.last().map_or(0, |(_, last)| u64::from(*last));
-            let gap = from.number()?;
-            let first = before.checked_add(gap).filter(|_| at == 0 || gap > 1).ok_or(BROKEN)?;
-            let last = first.checked_add(from.number()?).ok_or(BROKEN)?;
+            let gap = reader.number()?;
+            let first = before.checked_add(gap).filter(|_| index == 0 || gap > 1).ok_or(BROKEN)?;
+            let last = first.checked_add(reader.number()?).ok_or(BROKEN)?;
             let last = u16::try_from(last).ok().filter(|last| *last < SLOTS).ok_or(BROKEN)?;
             set.ranges.push((first as u16, last));
         }
@@ -185,37 +185,37 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_read_back() {
+    fn text_round_trips() {
         for text in ["0", "0-16383", "0-4095,5000", "1,3,5-7"] {
             assert_eq!(set(text).to_string(), text);
         }
         assert_eq!(set("3,1-2,2"), set("1-3"));
-        for wrong in ["", "16384", "5-4", "a", "1,,2", "-1"] {
-            assert!(wrong.parse::<SlotSet>().is_err(), "{wrong}");
+        for invalid in ["", "16384", "5-4", "a", "1,,2", "-1"] {
+            assert!(invalid.parse::<SlotSet>().is_err(), "{invalid}");
         }
     }
 
     #[test]
-    fn members_are_found() {
-        let some = set("1,3,5-7,16383");
-        assert_eq!(some.len(), 6);
+    fn membership_and_intersection() {
+        let slots = set("1,3,5-7,16383");
+        assert_eq!(slots.len(), 6);
         for slot in (0..SLOTS).filter_map(Slot::new) {
-            assert_eq!(some.contains(slot), some.iter().any(|member| member == slot));
+            assert_eq!(slots.contains(slot), slots.iter().any(|member| member == slot));
         }
-        assert_eq!(some.first_common(&set("0,2,4,6-100")), Slot::new(6));
-        assert_eq!(some.first_common(&set("0,2,4,8-16382")), None);
-        assert_eq!(SlotSet::all().first_common(&some), Slot::new(1));
+        assert_eq!(slots.first_common(&set("0,2,4,6-100")), Slot::new(6));
+        assert_eq!(slots.first_common(&set("0,2,4,8-16382")), None);
+        assert_eq!(SlotSet::all().first_common(&slots), Slot::new(1));
     }
 
     #[test]
-    fn only_the_one_form_is_read() {
+    fn decodes_only_canonical_form() {
         for text in ["0", "0-16383", "0-4095,5000", "1,3,5-7,16383"] {
             let bytes = to_bytes(1, &set(text));
             assert_eq!(from_bytes::<SlotSet>(1, &bytes), Ok(set(text)));
         }
         // Adjacent ranges, and a range that ends past the last slot.
-        for wrong in [vec![1, 2, 0, 0, 1, 0], vec![1, 1, 0, 0xff, 0xff, 1]] {
-            assert!(from_bytes::<SlotSet>(1, &wrong).is_err());
+        for invalid in [vec![1, 2, 0, 0, 1, 0], vec![1, 1, 0, 0xff, 0xff, 1]] {
+            assert!(from_bytes::<SlotSet>(1, &invalid).is_err());
         }
     }
 }

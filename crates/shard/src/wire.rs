@@ -76,7 +76,7 @@ impl<'a> Reader<'a> {
 /// A type with a binary encoding.
 pub(crate) trait Wire: Sized {
     fn put(&self, out: &mut Vec<u8>);
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes>;
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes>;
 }
 
 /// Encodes a version byte followed by the value.
@@ -87,14 +87,14 @@ pub(crate) fn to_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 }
 
 /// Decodes a versioned value, which must span all of `bytes`.
-pub(crate) fn from_bytes<T: Wire>(known: u8, bytes: &[u8]) -> Result<T, BadBytes> {
-    let mut from = Reader::new(bytes);
-    let found = from.u8()?;
-    if found != known {
-        return Err(BadBytes::Version { found, known });
+pub(crate) fn from_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadBytes> {
+    let mut reader = Reader::new(bytes);
+    let version = reader.u8()?;
+    if version != supported {
+        return Err(BadBytes::Version { found: version, known: supported });
     }
-    let value = T::take(&mut from)?;
-    from.finish()?;
+    let value = T::take(&mut reader)?;
+    reader.finish()?;
     Ok(value)
 }
 
@@ -110,12 +110,12 @@ pub(crate) fn to_checked_bytes(version: u8, value: &impl Wire) -> Vec<u8> {
 }
 
 /// Verifies the trailing checksum, then decodes like [`from_bytes`].
-pub(crate) fn from_checked_bytes<T: Wire>(known: u8, bytes: &[u8]) -> Result<T, BadBytes> {
+pub(crate) fn from_checked_bytes<T: Wire>(supported: u8, bytes: &[u8]) -> Result<T, BadBytes> {
     let (content, checksum) = bytes.split_last_chunk::<CHECKSUM>().ok_or(BadBytes::Short)?;
     if crc32c::crc32c(content) != u32::from_be_bytes(*checksum) {
         return Err(BadBytes::Checksum);
     }
-    from_bytes(known, content)
+    from_bytes(supported, content)
 }
 
 impl Wire for u64 {
@@ -123,8 +123,8 @@ impl Wire for u64 {
         put_varint(out, *self);
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        from.number()
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        reader.number()
     }
 }
 
@@ -133,8 +133,8 @@ impl Wire for u32 {
         put_varint(out, u64::from(*self));
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let number = from.number()?;
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        let number = reader.number()?;
         number.try_into().map_err(|_| BadBytes::Broken("a number of more than 32 bits"))
     }
 }
@@ -144,8 +144,8 @@ impl Wire for u128 {
         out.extend_from_slice(&self.to_be_bytes());
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        from.array().map(Self::from_be_bytes)
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        reader.array().map(Self::from_be_bytes)
     }
 }
 
@@ -154,8 +154,8 @@ impl Wire for bool {
         out.push(u8::from(*self));
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        match from.u8()? {
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        match reader.u8()? {
             0 => Ok(false),
             1 => Ok(true),
             _ => Err(BadBytes::Broken("neither yes nor no")),
@@ -172,9 +172,9 @@ impl Wire for Bytes {
         out.extend_from_slice(self);
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let length = usize::try_from(from.number()?).map_err(|_| BadBytes::Short)?;
-        from.take(length).map(Self::copy_from_slice)
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        let length = usize::try_from(reader.number()?).map_err(|_| BadBytes::Short)?;
+        reader.take(length).map(Self::copy_from_slice)
     }
 }
 
@@ -183,8 +183,8 @@ impl Wire for Slot {
         put_varint(out, u64::from(self.get()));
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let number = u16::try_from(from.number()?).ok();
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        let number = u16::try_from(reader.number()?).ok();
         number.and_then(Self::new).ok_or(BadBytes::Broken("a slot out of range"))
     }
 }
@@ -194,8 +194,8 @@ impl Wire for ClientId {
         out.extend_from_slice(&self.to_bytes());
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        from.array().map(|bytes| Self::from_bytes(&bytes))
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        reader.array().map(|bytes| Self::from_bytes(&bytes))
     }
 }
 
@@ -207,8 +207,8 @@ impl<T: Wire> Wire for Option<T> {
         }
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        if bool::take(from)? { T::take(from).map(Some) } else { Ok(None) }
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        if bool::take(reader)? { T::take(reader).map(Some) } else { Ok(None) }
     }
 }
 
@@ -218,8 +218,8 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
         self.1.put(out);
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        Ok((A::take(from)?, B::take(from)?))
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        Ok((A::take(reader)?, B::take(reader)?))
     }
 }
 
@@ -229,13 +229,13 @@ impl<T: Wire> Wire for Vec<T> {
         self.iter().for_each(|value| value.put(out));
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let count = from.number()?;
-        let mut all = Self::new();
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        let count = reader.number()?;
+        let mut items = Self::new();
         for _ in 0..count {
-            all.push(T::take(from)?);
+            items.push(T::take(reader)?);
         }
-        Ok(all)
+        Ok(items)
     }
 }
 
@@ -245,8 +245,8 @@ impl<T: Wire> Wire for VecDeque<T> {
         self.iter().for_each(|value| value.put(out));
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        Vec::take(from).map(Self::from)
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        Vec::take(reader).map(Self::from)
     }
 }
 
@@ -259,17 +259,17 @@ impl<K: Wire + Ord, V: Wire> Wire for BTreeMap<K, V> {
         }
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        let count = from.number()?;
-        let mut all = Self::new();
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        let count = reader.number()?;
+        let mut items = Self::new();
         for _ in 0..count {
-            let key = K::take(from)?;
-            if all.last_key_value().is_some_and(|(last, _)| *last >= key) {
+            let key = K::take(reader)?;
+            if items.last_key_value().is_some_and(|(last, _)| *last >= key) {
                 return Err(BadBytes::Broken("keys out of order"));
             }
-            all.insert(key, V::take(from)?);
+            items.insert(key, V::take(reader)?);
         }
-        Ok(all)
+        Ok(items)
     }
 }
 
@@ -282,9 +282,9 @@ macro_rules! wire {
             }
 
             fn take(
-                from: &mut $crate::wire::Reader<'_>,
+                reader: &mut $crate::wire::Reader<'_>,
             ) -> Result<Self, $crate::wire::BadBytes> {
-                Ok(Self { $($field: $crate::wire::Wire::take(from)?),* })
+                Ok(Self { $($field: $crate::wire::Wire::take(reader)?),* })
             }
         }
     };
@@ -300,10 +300,12 @@ macro_rules! wire {
             }
 
             fn take(
-                from: &mut $crate::wire::Reader<'_>,
+                reader: &mut $crate::wire::Reader<'_>,
             ) -> Result<Self, $crate::wire::BadBytes> {
-                match from.u8()? {
-                    $($kind => Ok(Self::$variant { $($field: $crate::wire::Wire::take(from)?),* }),)*
+                match reader.u8()? {
+                    $($kind => Ok(Self::$variant {
+                        $($field: $crate::wire::Wire::take(reader)?),*
+                    }),)*
                     kind => Err($crate::wire::BadBytes::Kind(kind)),
                 }
             }
@@ -328,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_survive_and_stay_within_64_bits() {
+    fn varints_round_trip_and_reject_overflow() {
         for number in [0, 1, 127, 128, 16384, u64::MAX - 1, u64::MAX] {
             assert_eq!(from_bytes::<u64>(1, &to_bytes(1, &number)), Ok(number));
         }
@@ -340,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_length_reserves_nothing() {
+    fn rejects_oversized_length() {
         let mut bytes = vec![1];
         put_varint(&mut bytes, u64::MAX);
         assert_eq!(from_bytes::<Bytes>(1, &bytes), Err(BadBytes::Short));
@@ -349,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_leftovers_and_checksums_are_told_apart() {
+    fn distinguishes_decode_errors() {
         let bytes = to_checked_bytes(3, &7u64);
         assert_eq!(from_checked_bytes::<u64>(3, &bytes), Ok(7));
         let known = BadBytes::Version { found: 3, known: 4 };

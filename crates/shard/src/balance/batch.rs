@@ -23,24 +23,25 @@ impl Default for Cut {
 }
 
 /// Splits each part of a plan into batches, in slot order.
-pub fn cut(parts: &[(SlotSet, GroupId)], loads: &Loads, most: Cut) -> Vec<(SlotSet, GroupId)> {
-    let mut all = Vec::new();
+pub fn cut(parts: &[(SlotSet, GroupId)], loads: &Loads, limits: Cut) -> Vec<(SlotSet, GroupId)> {
+    let mut batches = Vec::new();
     for (slots, to) in parts {
-        let (mut part, mut count, mut bytes) = (SlotSet::empty(), 0, 0u64);
+        let (mut batch, mut count, mut bytes) = (SlotSet::empty(), 0, 0u64);
         for slot in slots.iter() {
-            let more = loads.get(&slot).map_or(0, |load| load.bytes);
-            let is_full = count >= most.slots_max || bytes.saturating_add(more) > most.bytes_max;
+            let slot_bytes = loads.get(&slot).map_or(0, |load| load.bytes);
+            let is_full =
+                count >= limits.slots_max || bytes.saturating_add(slot_bytes) > limits.bytes_max;
             if count > 0 && is_full {
-                all.push((core::mem::take(&mut part), *to));
+                batches.push((core::mem::take(&mut batch), *to));
                 (count, bytes) = (0, 0);
             }
-            part.push(slot.get(), slot.get());
+            batch.push(slot.get(), slot.get());
             count += 1;
-            bytes = bytes.saturating_add(more);
+            bytes = bytes.saturating_add(slot_bytes);
         }
         if count > 0 {
-            all.push((part, *to));
+            batches.push((batch, *to));
         }
     }
-    all
+    batches
 }

@@ -21,7 +21,7 @@ const WORTH: u64 = 8;
 /// empty if the gain is small, or if a node in any desired placement is not in `up`.
 pub fn lead_by_work<'a>(
     configuration: &Configuration,
-    under_way: impl Iterator<Item = &'a Move>,
+    active: impl Iterator<Item = &'a Move>,
     up: &BTreeSet<NodeId>,
     loads: &Loads,
 ) -> Wishes {
@@ -29,17 +29,17 @@ pub fn lead_by_work<'a>(
     if groups.any(|(_, group)| group.nodes.iter().any(|node| !up.contains(node))) {
         return Wishes::new();
     }
-    let (owners, _) = as_after(configuration, under_way);
+    let (owners, _) = as_after(configuration, active);
     let mut work: BTreeMap<GroupId, u64> = BTreeMap::new();
     for (slot, load) in loads {
         if let Some(Some(owner)) = owners.get(usize::from(slot.get())) {
             *work.entry(*owner).or_default() += load.work;
         }
     }
-    let before = leaders(configuration, up);
-    let mut plan = Plan { configuration, work, leader: before.clone() };
+    let current = leaders(configuration, up);
+    let mut plan = Plan { configuration, work, leader: current.clone() };
     while plan.exchange() {}
-    if plan.leader == before {
+    if plan.leader == current {
         return Wishes::new();
     }
     let first = |(id, leader): (GroupId, NodeId)| {
@@ -73,13 +73,13 @@ impl Plan<'_> {
         for (group, leader) in &self.leader {
             *nodes.entry(*leader).or_default() += self.of(*group);
         }
-        let Some((&busiest, &most)) = nodes.iter().max_by_key(|(node, work)| (**work, **node))
+        let Some((&busiest, &max_load)) = nodes.iter().max_by_key(|(node, work)| (**work, **node))
         else {
             return false;
         };
-        let worth = (nodes.values().sum::<u64>() / nodes.len() as u64 / WORTH).max(1);
+        let gain_min = (nodes.values().sum::<u64>() / nodes.len() as u64 / WORTH).max(1);
         let mut best: Option<(u64, GroupId, GroupId, NodeId)> = None;
-        for (&other, &less) in nodes.iter().filter(|(node, _)| **node != busiest) {
+        for (&other, &other_load) in nodes.iter().filter(|(node, _)| **node != busiest) {
             // The other node's candidate groups, sorted by load.
             let led = self.leader.iter().filter(|(_, leader)| **leader == other);
             let mut theirs: Vec<(u64, GroupId)> = led
@@ -90,20 +90,20 @@ impl Plan<'_> {
             let ours = self.leader.iter().filter(|(_, leader)| **leader == busiest);
             for (&mine, _) in ours.filter(|(group, _)| self.may_lead(other, **group)) {
                 // The ideal swap leaves both nodes with equal load.
-                let wanted = self.of(mine).saturating_sub((most - less) / 2);
-                let at = theirs.partition_point(|(work, _)| *work < wanted);
-                for (work, group) in theirs.iter().skip(at.saturating_sub(1)).take(2) {
+                let wanted = self.of(mine).saturating_sub((max_load - other_load) / 2);
+                let position = theirs.partition_point(|(work, _)| *work < wanted);
+                for (work, group) in theirs.iter().skip(position.saturating_sub(1)).take(2) {
                     let moved = self.of(mine).saturating_sub(*work);
-                    let after = (most - moved).max(less.saturating_add(moved));
-                    let found = (after, mine, *group, other);
-                    if best.is_none_or(|best| found < best) {
-                        best = Some(found);
+                    let after = (max_load - moved).max(other_load.saturating_add(moved));
+                    let candidate = (after, mine, *group, other);
+                    if best.is_none_or(|best| candidate < best) {
+                        best = Some(candidate);
                     }
                 }
             }
         }
         match best {
-            Some((after, mine, theirs, other)) if after.saturating_add(worth) <= most => {
+            Some((after, mine, theirs, other)) if after.saturating_add(gain_min) <= max_load => {
                 self.leader.insert(mine, other);
                 self.leader.insert(theirs, busiest);
                 true
@@ -122,12 +122,12 @@ mod tests {
     const NODES: [u64; 3] = [1, 2, 3];
 
     /// Builds nine groups on three nodes, with the given preferred leaders.
-    fn configuration(firsts: &[u64]) -> Configuration {
+    fn configuration(preferred: &[u64]) -> Configuration {
         let nodes = |first: &u64| {
             let others = NODES.iter().filter(|node| *node != first);
             [first].into_iter().chain(others).copied().map(NodeId).collect()
         };
-        let groups: Vec<_> = (1..).map(GroupId).zip(firsts.iter().map(nodes)).collect();
+        let groups: Vec<_> = (1..).map(GroupId).zip(preferred.iter().map(nodes)).collect();
         Controller::founding(&groups).configuration().clone()
     }
 
@@ -142,61 +142,71 @@ mod tests {
         slots.zip(work).map(|(slot, &work)| (slot, SlotLoad { bytes: 0, work })).collect()
     }
 
-    fn firsts(configuration: &Configuration, wishes: &Wishes) -> Vec<u64> {
-        let wished = |id| wishes.iter().find(|(group, _)| *group == id).map(|(_, nodes)| nodes);
+    fn firsts(configuration: &Configuration, placements: &Wishes) -> Vec<u64> {
+        let desired =
+            |id| placements.iter().find(|(group, _)| *group == id).map(|(_, nodes)| nodes);
         let groups = configuration.groups();
-        groups.map(|(id, group)| wished(id).unwrap_or(&group.nodes)[0].0).collect()
+        groups.map(|(id, group)| desired(id).unwrap_or(&group.nodes)[0].0).collect()
     }
 
-    fn works(firsts: &[u64], work: &[u64]) -> Vec<u64> {
-        let of = |node: &u64| {
-            firsts.iter().zip(work).filter(|(first, _)| *first == node).map(|(_, work)| work).sum()
+    fn works(preferred: &[u64], work: &[u64]) -> Vec<u64> {
+        let node_load = |node: &u64| {
+            preferred
+                .iter()
+                .zip(work)
+                .filter(|(first, _)| *first == node)
+                .map(|(_, work)| work)
+                .sum()
         };
-        NODES.iter().map(of).collect()
+        NODES.iter().map(node_load).collect()
     }
 
     #[test]
-    fn busy_groups_come_to_different_nodes_and_then_nothing_changes() {
+    fn spreads_busy_groups_and_is_stable() {
         let before = configuration(&[1, 1, 1, 2, 2, 2, 3, 3, 3]);
         let work = [900, 900, 900, 10, 10, 10, 10, 10, 10];
-        let wishes = lead_by_work(&before, [].iter(), &up(&NODES), &loads(&before, &work));
-        let after = firsts(&before, &wishes);
+        let placements = lead_by_work(&before, [].iter(), &up(&NODES), &loads(&before, &work));
+        let after = firsts(&before, &placements);
         assert_eq!(works(&after, &work), [920, 920, 920], "{after:?}");
-        let then = configuration(&after);
-        assert!(lead_by_work(&then, [].iter(), &up(&NODES), &loads(&then, &work)).is_empty());
+        let rebalanced = configuration(&after);
+        assert!(
+            lead_by_work(&rebalanced, [].iter(), &up(&NODES), &loads(&rebalanced, &work))
+                .is_empty()
+        );
         // Leaders derive the same assignment from the new configuration.
-        let led = leaders(&then, &up(&NODES));
+        let led = leaders(&rebalanced, &up(&NODES));
         assert_eq!(led.values().map(|node| node.0).collect::<Vec<_>>(), after);
     }
 
     #[test]
-    fn little_to_gain_changes_nothing_nor_does_anything_while_a_node_is_down() {
-        let now = configuration(&[1, 2, 3, 1, 2, 3]);
-        let even = loads(&now, &[100, 95, 104, 98, 101, 99]);
-        assert!(lead_by_work(&now, [].iter(), &up(&NODES), &even).is_empty());
-        assert!(lead_by_work(&now, [].iter(), &up(&NODES), &Loads::new()).is_empty());
-        let uneven = loads(&now, &[900, 1, 1, 900, 1, 1]);
-        assert!(lead_by_work(&now, [].iter(), &up(&[1, 2]), &uneven).is_empty());
-        assert!(!lead_by_work(&now, [].iter(), &up(&NODES), &uneven).is_empty());
+    fn skips_small_gains_and_down_nodes() {
+        let current = configuration(&[1, 2, 3, 1, 2, 3]);
+        let even = loads(&current, &[100, 95, 104, 98, 101, 99]);
+        assert!(lead_by_work(&current, [].iter(), &up(&NODES), &even).is_empty());
+        assert!(lead_by_work(&current, [].iter(), &up(&NODES), &Loads::new()).is_empty());
+        let uneven = loads(&current, &[900, 1, 1, 900, 1, 1]);
+        assert!(lead_by_work(&current, [].iter(), &up(&[1, 2]), &uneven).is_empty());
+        assert!(!lead_by_work(&current, [].iter(), &up(&NODES), &uneven).is_empty());
     }
 
     #[test]
-    fn it_ends_and_no_node_becomes_busier_than_the_busiest_was() {
+    fn never_raises_peak_load() {
         let mut random = 1u64;
         for _ in 0..200 {
-            let mut draw = |below: u64| {
+            let mut random_below = |below: u64| {
                 random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (random >> 33) % below
             };
-            let now = configuration(&[1, 2, 3, 1, 2, 3, 1, 2, 3, 1, 2]);
-            let work: Vec<u64> = (0..11).map(|_| draw(1000) * draw(3)).collect();
-            let wishes = lead_by_work(&now, [].iter(), &up(&NODES), &loads(&now, &work));
-            let before = works(&firsts(&now, &Wishes::new()), &work);
-            let firsts = firsts(&now, &wishes);
-            assert!(works(&firsts, &work).iter().max() <= before.iter().max());
+            let current = configuration(&[1, 2, 3, 1, 2, 3, 1, 2, 3, 1, 2]);
+            let work: Vec<u64> = (0..11).map(|_| random_below(1000) * random_below(3)).collect();
+            let placements =
+                lead_by_work(&current, [].iter(), &up(&NODES), &loads(&current, &work));
+            let before = works(&firsts(&current, &Wishes::new()), &work);
+            let preferred = firsts(&current, &placements);
+            assert!(works(&preferred, &work).iter().max() <= before.iter().max());
             for node in NODES {
-                let count = firsts.iter().filter(|first| **first == node).count();
-                assert!((3..=4).contains(&count), "{firsts:?}");
+                let count = preferred.iter().filter(|first| **first == node).count();
+                assert!((3..=4).contains(&count), "{preferred:?}");
             }
         }
     }

@@ -9,10 +9,12 @@ use crate::controller::{Move, Phase};
 /// pair runs, which bounds the concurrent copies during a rebalance. Opposite directions are
 /// separate pairs. Committed and cancelled migrations always proceed, since they have little work
 /// left.
-pub fn may_go_on<'a>(under_way: impl Iterator<Item = &'a Move>) -> BTreeSet<MoveId> {
+pub fn may_go_on<'a>(active: impl Iterator<Item = &'a Move>) -> BTreeSet<MoveId> {
     let mut pairs = BTreeSet::new();
-    under_way
-        .filter(|found| found.phase != Phase::Planned || pairs.insert((found.from, found.to)))
-        .map(|found| found.tag.id)
+    active
+        .filter(|migration| {
+            migration.phase != Phase::Planned || pairs.insert((migration.from, migration.to))
+        })
+        .map(|migration| migration.tag.id)
         .collect()
 }

@@ -48,7 +48,7 @@ impl Plan {
         }
         for id in orphans {
             let nodes = plan.may.get(&id).into_iter().flatten().enumerate();
-            let least = nodes.min_by_key(|(at, node)| (plan.count(**node), *at));
+            let least = nodes.min_by_key(|(rank, node)| (plan.count(**node), *rank));
             if let Some(node) = least.map(|(_, node)| *node) {
                 plan.give(id, node);
             }
@@ -72,9 +72,9 @@ impl Plan {
     /// Shifts one leadership along the shortest chain of transfers from some node to one that leads
     /// at least two fewer groups. Returns `false` if there is no such chain.
     fn improve(&mut self) -> bool {
-        let mut fullest: Vec<NodeId> = self.led.keys().copied().collect();
-        fullest.sort_by_key(|node| (usize::MAX - self.count(*node), *node));
-        for from in fullest {
+        let mut busiest: Vec<NodeId> = self.led.keys().copied().collect();
+        busiest.sort_by_key(|node| (usize::MAX - self.count(*node), *node));
+        for from in busiest {
             if let Some(steps) = self.way(from) {
                 steps.into_iter().for_each(|(group, to)| self.give(group, to));
                 return true;
@@ -86,19 +86,19 @@ impl Plan {
     /// Searches breadth-first for a chain from `from` to a node that leads at least two fewer
     /// groups. Returns the transfers as (group, new leader).
     fn way(&self, from: NodeId) -> Option<Vec<(GroupId, NodeId)>> {
-        let most = self.count(from);
+        let from_count = self.count(from);
         // Parent pointers: the group through which each node was reached, and its current leader.
         let mut reached: BTreeMap<NodeId, Option<(GroupId, NodeId)>> =
             BTreeMap::from([(from, None)]);
         let mut next = VecDeque::from([from]);
-        while let Some(at) = next.pop_front() {
-            for group in self.led.get(&at).into_iter().flatten() {
+        while let Some(current) = next.pop_front() {
+            for group in self.led.get(&current).into_iter().flatten() {
                 for node in self.may.get(group).into_iter().flatten() {
                     if reached.contains_key(node) {
                         continue;
                     }
-                    reached.insert(*node, Some((*group, at)));
-                    if self.count(*node) + 2 <= most {
+                    reached.insert(*node, Some((*group, current)));
+                    if self.count(*node) + 2 <= from_count {
                         return Some(Self::steps(&reached, *node));
                     }
                     next.push_back(*node);
@@ -136,18 +136,18 @@ mod tests {
     }
 
     fn led(groups: &[&[u64]], up: &[u64]) -> Vec<u64> {
-        let found = leaders(&configuration(groups), &nodes(up).into_iter().collect());
-        found.values().map(|node| node.0).collect()
+        let assignment = leaders(&configuration(groups), &nodes(up).into_iter().collect());
+        assignment.values().map(|node| node.0).collect()
     }
 
     fn counts(configuration: &Configuration, up: &[u64]) -> Vec<usize> {
         let up: BTreeSet<NodeId> = nodes(up).into_iter().collect();
-        let found = leaders(configuration, &up);
-        up.iter().map(|node| found.values().filter(|leader| *leader == node).count()).collect()
+        let assignment = leaders(configuration, &up);
+        up.iter().map(|node| assignment.values().filter(|leader| *leader == node).count()).collect()
     }
 
     #[test]
-    fn first_choices_lead_when_they_are_even() {
+    fn keeps_balanced_preferences() {
         assert_eq!(led(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]], &[1, 2, 3]), [1, 2, 3]);
         assert_eq!(
             led(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2], &[1, 2, 3]], &[1, 2, 3]),
@@ -156,31 +156,31 @@ mod tests {
     }
 
     #[test]
-    fn first_choices_that_are_uneven_are_evened_out() {
+    fn rebalances_uneven_preferences() {
         assert_eq!(led(&[&[1, 2, 3], &[1, 2, 3], &[1, 2, 3]], &[1, 2, 3]), [2, 3, 1]);
         // Node 1 can shed a leadership to node 3 only via node 2.
         assert_eq!(led(&[&[1, 2], &[1, 2], &[2, 3]], &[1, 2, 3]), [2, 1, 3]);
     }
 
     #[test]
-    fn what_a_dead_node_would_lead_is_shared_by_the_others() {
-        let around: Vec<Vec<u64>> =
-            (0..300u64).map(|at| (0..3).map(|step| 1 + (at + step) % 3).collect()).collect();
-        let around: Vec<&[u64]> = around.iter().map(Vec::as_slice).collect();
-        let around = configuration(&around);
-        assert_eq!(counts(&around, &[1, 2, 3]), [100, 100, 100]);
-        assert_eq!(counts(&around, &[1, 3]), [150, 150]);
-        assert_eq!(counts(&around, &[2]), [300]);
+    fn spreads_leaderships_of_dead_node() {
+        let rotating: Vec<Vec<u64>> =
+            (0..300u64).map(|index| (0..3).map(|step| 1 + (index + step) % 3).collect()).collect();
+        let rotating: Vec<&[u64]> = rotating.iter().map(Vec::as_slice).collect();
+        let rotating = configuration(&rotating);
+        assert_eq!(counts(&rotating, &[1, 2, 3]), [100, 100, 100]);
+        assert_eq!(counts(&rotating, &[1, 3]), [150, 150]);
+        assert_eq!(counts(&rotating, &[2]), [300]);
     }
 
     #[test]
-    fn a_group_without_a_living_node_has_no_leader() {
+    fn omits_group_without_live_node() {
         assert_eq!(led(&[&[1, 2], &[3, 4]], &[1, 2]), [1]);
         assert_eq!(led(&[&[], &[3]], &[3]), [3]);
     }
 
     #[test]
-    fn a_node_that_none_can_lead_much_for_gets_what_there_is() {
+    fn constrained_node_gets_its_only_group() {
         // Node 4 can lead only the last group.
         assert_eq!(
             led(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2], &[1, 2, 4]], &[1, 2, 3, 4]),

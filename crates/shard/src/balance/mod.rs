@@ -52,10 +52,10 @@ struct Account {
 /// group remains.
 pub fn plan<'a>(
     configuration: &Configuration,
-    under_way: impl Iterator<Item = &'a Move>,
+    active: impl Iterator<Item = &'a Move>,
     loads: &Loads,
 ) -> Vec<(SlotSet, GroupId)> {
-    let (owners, is_locked) = as_after(configuration, under_way);
+    let (owners, is_locked) = as_after(configuration, active);
     let staying: Vec<GroupId> =
         configuration.groups().filter(|(_, group)| !group.is_leaving).map(|(id, _)| id).collect();
     if staying.is_empty() {
@@ -77,20 +77,20 @@ pub fn plan<'a>(
     }
     let quotas = quotas(&staying, &accounts);
     let work = |slot: &Slot| loads.get(slot).map_or(0, |load| load.work);
-    let all_work: u64 = loads.values().map(|load| load.work).sum();
-    let even = all_work / staying.len() as u64;
-    let mut works: BTreeMap<Option<GroupId>, u64> = BTreeMap::new();
+    let total_load: u64 = loads.values().map(|load| load.work).sum();
+    let mean_load = total_load / staying.len() as u64;
+    let mut group_loads: BTreeMap<Option<GroupId>, u64> = BTreeMap::new();
     for (slot, load) in loads {
         let owner = owners.get(usize::from(slot.get())).copied().flatten();
-        *works.entry(owner).or_default() += load.work;
+        *group_loads.entry(owner).or_default() += load.work;
     }
     // The slot and load deficit of each group below its quota.
-    let mut lacks: BTreeMap<GroupId, (usize, u64)> = BTreeMap::new();
+    let mut deficits: BTreeMap<GroupId, (usize, u64)> = BTreeMap::new();
     for (id, quota) in &quotas {
         let count = accounts.get(&Some(*id)).map_or(0, |account| account.count);
-        let work = works.get(&Some(*id)).copied().unwrap_or_default();
+        let work = group_loads.get(&Some(*id)).copied().unwrap_or_default();
         if count < *quota {
-            lacks.insert(*id, (quota - count, even.saturating_sub(work)));
+            deficits.insert(*id, (quota - count, mean_load.saturating_sub(work)));
         }
     }
     // Distribute each owner's surplus over the groups with a deficit.
@@ -98,16 +98,16 @@ pub fn plan<'a>(
     for account in accounts.values_mut() {
         let quota = account.group.and_then(|id| quotas.get(&id)).copied().unwrap_or(0);
         let mut surplus = account.count.saturating_sub(quota).min(account.slots.len());
-        for (to, (places, wanted)) in &mut lacks {
-            let count = surplus.min(*places);
+        for (to, (slot_deficit, load_deficit)) in &mut deficits {
+            let count = surplus.min(*slot_deficit);
             if count == 0 {
                 continue;
             }
             // Aim for a proportional share of the recipient's load deficit.
-            let goal = (u128::from(*wanted) * count as u128 / *places as u128) as u64;
+            let goal = (u128::from(*load_deficit) * count as u128 / *slot_deficit as u128) as u64;
             let taken = take(&mut account.slots, count, goal, work);
-            *wanted = wanted.saturating_sub(taken.iter().map(work).sum());
-            *places -= count;
+            *load_deficit = load_deficit.saturating_sub(taken.iter().map(work).sum());
+            *slot_deficit -= count;
             surplus -= count;
             parts.insert((account.group, *to), taken.into_iter().collect());
         }
@@ -119,15 +119,15 @@ pub fn plan<'a>(
 /// slot.
 fn as_after<'a>(
     configuration: &Configuration,
-    under_way: impl Iterator<Item = &'a Move>,
+    active: impl Iterator<Item = &'a Move>,
 ) -> (Vec<Option<GroupId>>, Vec<bool>) {
     let slots = || (0..SLOTS).filter_map(Slot::new);
     let mut owners: Vec<_> = slots().map(|slot| configuration.owner(slot)).collect();
     let mut is_locked = vec![false; usize::from(SLOTS)];
-    for found in under_way.filter(|found| found.locks()) {
-        for slot in found.slots.iter().map(|slot| usize::from(slot.get())) {
-            if let (Phase::Planned, Some(owner)) = (found.phase, owners.get_mut(slot)) {
-                *owner = Some(found.to.id);
+    for migration in active.filter(|migration| migration.locks()) {
+        for slot in migration.slots.iter().map(|slot| usize::from(slot.get())) {
+            if let (Phase::Planned, Some(owner)) = (migration.phase, owners.get_mut(slot)) {
+                *owner = Some(migration.to.id);
             }
             if let Some(is_locked) = is_locked.get_mut(slot) {
                 *is_locked = true;
@@ -146,27 +146,28 @@ fn quotas(
     let count = |id: GroupId| accounts.get(&Some(id)).map_or(0, |account| account.count);
     let mut by_count = staying.to_vec();
     by_count.sort_by_key(|id| (usize::MAX - count(*id), *id));
-    let (each, more) = (usize::from(SLOTS) / staying.len(), usize::from(SLOTS) % staying.len());
+    let (share, remainder) =
+        (usize::from(SLOTS) / staying.len(), usize::from(SLOTS) % staying.len());
     let quotas = by_count.into_iter().enumerate();
-    quotas.map(|(at, id)| (id, each + usize::from(at < more))).collect()
+    quotas.map(|(index, id)| (id, share + usize::from(index < remainder))).collect()
 }
 
 /// Removes a window of `count` consecutive elements from `slots` whose total load is closest to
 /// `goal`. Ties go to the window with the fewest gaps, then to the last.
 fn take(slots: &mut Vec<Slot>, count: usize, goal: u64, work: impl Fn(&Slot) -> u64) -> Vec<Slot> {
     // Prefix sums of load and gaps make each window's cost O(1).
-    let mut sums = vec![(0u64, 0usize)];
-    for (at, slot) in slots.iter().enumerate() {
-        let before = at.checked_sub(1).and_then(|at| slots.get(at));
+    let mut prefix_sums = vec![(0u64, 0usize)];
+    for (index, slot) in slots.iter().enumerate() {
+        let before = index.checked_sub(1).and_then(|index| slots.get(index));
         let is_gap = before.is_none_or(|before| before.get() + 1 != slot.get());
-        let (sum, gaps) = sums.last().copied().unwrap_or_default();
-        sums.push((sum.saturating_add(work(slot)), gaps + usize::from(is_gap)));
+        let (sum, gaps) = prefix_sums.last().copied().unwrap_or_default();
+        prefix_sums.push((sum.saturating_add(work(slot)), gaps + usize::from(is_gap)));
     }
-    let windows = sums.iter().zip(sums.iter().skip(count)).enumerate();
-    let best = windows.min_by_key(|(at, (before, after))| {
-        ((after.0 - before.0).abs_diff(goal), after.1 - before.1, usize::MAX - at)
+    let windows = prefix_sums.iter().zip(prefix_sums.iter().skip(count)).enumerate();
+    let best = windows.min_by_key(|(index, (before, after))| {
+        ((after.0 - before.0).abs_diff(goal), after.1 - before.1, usize::MAX - index)
     });
-    let first = best.map_or(0, |(at, _)| at);
+    let first = best.map_or(0, |(index, _)| index);
     slots.drain(first..(first + count).min(slots.len())).collect()
 }
 

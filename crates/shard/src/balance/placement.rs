@@ -38,11 +38,13 @@ pub fn choose(configuration: &Configuration, nodes: &[NodeId], replicas: usize) 
         let Some(node) = emptiest(&counts, &chosen) else { break };
         chosen.push(node);
     }
-    let first_places = |node: &NodeId| {
+    let preferred_count = |node: &NodeId| {
         configuration.groups().filter(|(_, group)| group.nodes.first() == Some(node)).count()
     };
-    if let Some(at) = (0..chosen.len()).min_by_key(|at| chosen.get(*at).map(first_places)) {
-        chosen.swap(0, at);
+    if let Some(index) =
+        (0..chosen.len()).min_by_key(|index| chosen.get(*index).map(preferred_count))
+    {
+        chosen.swap(0, index);
     }
     chosen
 }
@@ -59,36 +61,37 @@ pub fn drain(
 ) -> Result<Wishes, GroupId> {
     let others: Vec<NodeId> = nodes.iter().copied().filter(|other| *other != node).collect();
     let mut counts = counts(configuration, &others);
-    let mut wishes = Vec::new();
+    let mut placements = Vec::new();
     for (id, group) in configuration.groups().filter(|(_, group)| group.nodes.contains(&node)) {
-        let heir = emptiest(&counts, &group.nodes).ok_or(id)?;
-        counts.entry(heir).and_modify(|count| *count += 1);
-        let replaced = group.nodes.iter().map(|old| if *old == node { heir } else { *old });
-        wishes.push((id, replaced.collect()));
+        let replacement = emptiest(&counts, &group.nodes).ok_or(id)?;
+        counts.entry(replacement).and_modify(|count| *count += 1);
+        let replaced = group.nodes.iter().map(|old| if *old == node { replacement } else { *old });
+        placements.push((id, replaced.collect()));
     }
-    Ok(wishes)
+    Ok(placements)
 }
 
 /// Returns placements that balance the replica counts of `nodes` to within one, moving at most one
 /// replica per group.
 pub fn spread(configuration: &Configuration, nodes: &[NodeId]) -> Wishes {
     let mut counts = counts(configuration, nodes);
-    let mut wishes = Vec::new();
+    let mut placements = Vec::new();
     for (id, group) in configuration.groups() {
-        let here = group.nodes.iter().filter_map(|node| Some((*node, *counts.get(node)?)));
-        let Some((fullest, most)) = here.max_by_key(|(node, count)| (*count, *node)) else {
+        let hosts = group.nodes.iter().filter_map(|node| Some((*node, *counts.get(node)?)));
+        let Some((fullest, max_count)) = hosts.max_by_key(|(node, count)| (*count, *node)) else {
             continue;
         };
-        let Some(heir) = emptiest(&counts, &group.nodes) else { continue };
-        if counts.get(&heir).is_none_or(|fewest| *fewest + 1 >= most) {
+        let Some(replacement) = emptiest(&counts, &group.nodes) else { continue };
+        if counts.get(&replacement).is_none_or(|fewest| *fewest + 1 >= max_count) {
             continue;
         }
         counts.entry(fullest).and_modify(|count| *count -= 1);
-        counts.entry(heir).and_modify(|count| *count += 1);
-        let replaced = group.nodes.iter().map(|old| if *old == fullest { heir } else { *old });
-        wishes.push((id, replaced.collect()));
+        counts.entry(replacement).and_modify(|count| *count += 1);
+        let replaced =
+            group.nodes.iter().map(|old| if *old == fullest { replacement } else { *old });
+        placements.push((id, replaced.collect()));
     }
-    wishes
+    placements
 }
 
 #[cfg(test)]
@@ -113,32 +116,32 @@ mod tests {
     }
 
     #[test]
-    fn a_new_group_goes_where_there_is_least() {
-        let some = configuration(&[&[1, 2, 3], &[2, 3, 1], &[1, 2, 4]]);
+    fn new_group_uses_least_loaded_nodes() {
+        let current = configuration(&[&[1, 2, 3], &[2, 3, 1], &[1, 2, 4]]);
         // Nodes 1 to 5 have 3, 3, 2, 1 and 0 replicas. Node 1 is the preferred leader of two
         // groups, node 2 of one.
-        assert_eq!(choose(&some, &nodes(&[1, 2, 3, 4, 5]), 3), nodes(&[5, 4, 3]));
-        assert_eq!(choose(&some, &nodes(&[1, 2]), 3), nodes(&[2, 1]));
-        assert_eq!(choose(&some, &[], 3), []);
+        assert_eq!(choose(&current, &nodes(&[1, 2, 3, 4, 5]), 3), nodes(&[5, 4, 3]));
+        assert_eq!(choose(&current, &nodes(&[1, 2]), 3), nodes(&[2, 1]));
+        assert_eq!(choose(&current, &[], 3), []);
     }
 
     #[test]
-    fn a_drained_node_has_no_replica_and_the_others_keep_theirs() {
-        let some = configuration(&[&[1, 2, 3], &[2, 3, 4], &[4, 1, 2]]);
-        let wishes = drain(&some, NodeId(1), &nodes(&[1, 2, 3, 4])).unwrap();
-        let of = |id: u32, ids: &[u64]| (GroupId(id), nodes(ids));
-        assert_eq!(wishes, [of(1, &[4, 2, 3]), of(3, &[4, 3, 2])]);
-        assert_eq!(drain(&some, NodeId(2), &nodes(&[1, 2, 3])), Err(GroupId(1)));
-        assert_eq!(drain(&some, NodeId(9), &nodes(&[1, 2, 3, 4])), Ok(Vec::new()));
+    fn drain_replaces_only_that_node() {
+        let current = configuration(&[&[1, 2, 3], &[2, 3, 4], &[4, 1, 2]]);
+        let placements = drain(&current, NodeId(1), &nodes(&[1, 2, 3, 4])).unwrap();
+        let placement = |id: u32, ids: &[u64]| (GroupId(id), nodes(ids));
+        assert_eq!(placements, [placement(1, &[4, 2, 3]), placement(3, &[4, 3, 2])]);
+        assert_eq!(drain(&current, NodeId(2), &nodes(&[1, 2, 3])), Err(GroupId(1)));
+        assert_eq!(drain(&current, NodeId(9), &nodes(&[1, 2, 3, 4])), Ok(Vec::new()));
     }
 
     #[test]
-    fn a_new_node_gets_its_share() {
-        let some = configuration(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2], &[1, 2, 3]]);
-        let wishes = spread(&some, &nodes(&[1, 2, 3, 4]));
-        let on_new = wishes.iter().filter(|(_, nodes)| nodes.contains(&NodeId(4))).count();
-        assert_eq!((wishes.len(), on_new), (3, 3));
-        assert!(spread(&some, &nodes(&[1, 2, 3])).is_empty());
+    fn spread_gives_new_node_its_share() {
+        let current = configuration(&[&[1, 2, 3], &[2, 3, 1], &[3, 1, 2], &[1, 2, 3]]);
+        let placements = spread(&current, &nodes(&[1, 2, 3, 4]));
+        let on_new = placements.iter().filter(|(_, nodes)| nodes.contains(&NodeId(4))).count();
+        assert_eq!((placements.len(), on_new), (3, 3));
+        assert!(spread(&current, &nodes(&[1, 2, 3])).is_empty());
         assert!(spread(&configuration(&[]), &nodes(&[1])).is_empty());
     }
 }

@@ -42,12 +42,12 @@ impl Cluster {
         let reply = self.apply(Op::Plan { at, parts });
         let Reply::Planned { first, .. } = reply else { panic!("{reply:?}") };
         for id in (first.0..first.0 + count).map(crate::MoveId) {
-            let MoveAnswer::UnderWay(found) = self.controller.answer(id) else { panic!() };
-            if found.phase == Phase::Planned {
-                self.apply(Op::Commit { tag: found.tag });
+            let MoveAnswer::UnderWay(migration) = self.controller.answer(id) else { panic!() };
+            if migration.phase == Phase::Planned {
+                self.apply(Op::Commit { tag: migration.tag });
             }
-            self.apply(Op::Closed { tag: found.tag, side: Side::Source });
-            self.apply(Op::Closed { tag: found.tag, side: Side::Target });
+            self.apply(Op::Closed { tag: migration.tag, side: Side::Source });
+            self.apply(Op::Closed { tag: migration.tag, side: Side::Target });
         }
     }
 }
@@ -63,23 +63,24 @@ fn check(cluster: &Cluster, parts: &[(SlotSet, GroupId)]) {
     let mut counts: Vec<usize> =
         staying.map(|(id, _)| configuration.slots_of(Some(id)).len()).collect();
     counts.sort_unstable_by(|a, b| b.cmp(a));
-    let (each, more) = (usize::from(SLOTS) / counts.len(), usize::from(SLOTS) % counts.len());
+    let (share, remainder) = (usize::from(SLOTS) / counts.len(), usize::from(SLOTS) % counts.len());
     // The minimum to migrate: slots above each group's quota, plus slots not owned by a remaining
     // group.
-    let beyond = counts.iter().enumerate();
-    let beyond: usize =
-        beyond.map(|(at, count)| count.saturating_sub(each + usize::from(at < more))).sum();
-    let homeless = usize::from(SLOTS) - counts.iter().sum::<usize>();
+    let surplus = counts.iter().enumerate();
+    let surplus: usize = surplus
+        .map(|(index, count)| count.saturating_sub(share + usize::from(index < remainder)))
+        .sum();
+    let unowned = usize::from(SLOTS) - counts.iter().sum::<usize>();
     let moved: usize = parts.iter().map(|(slots, _)| slots.len()).sum();
-    assert_eq!(moved, beyond + homeless, "not the fewest slots are moved");
-    for (at, (slots, _)) in parts.iter().enumerate() {
-        let others = &parts[at + 1..];
+    assert_eq!(moved, surplus + unowned, "the plan is not minimal");
+    for (index, (slots, _)) in parts.iter().enumerate() {
+        let others = &parts[index + 1..];
         assert!(others.iter().all(|(other, _)| other.first_common(slots).is_none()));
     }
 }
 
 #[test]
-fn the_first_groups_share_all_slots_and_a_third_takes_a_third() {
+fn rebalances_on_join_and_leave() {
     let mut cluster = Cluster::new();
     cluster.apply(Op::Join { groups: vec![group(1), group(2)] });
     let parts = cluster.plan(&Loads::new());
@@ -101,7 +102,7 @@ fn the_first_groups_share_all_slots_and_a_third_takes_a_third() {
 }
 
 #[test]
-fn more_groups_than_slots_are_no_trouble() {
+fn handles_thousands_of_groups() {
     let mut cluster = Cluster::new();
     cluster.apply(Op::Join { groups: (1..=4000).map(group).collect() });
     let parts = cluster.plan(&Loads::new());
@@ -111,7 +112,7 @@ fn more_groups_than_slots_are_no_trouble() {
 }
 
 #[test]
-fn what_is_on_its_way_counts_where_it_goes() {
+fn active_migrations_count_at_target() {
     let mut cluster = Cluster::new();
     cluster.apply(Op::Join { groups: vec![group(1), group(2)] });
     cluster.carry_out(cluster.plan(&Loads::new()));
@@ -123,7 +124,7 @@ fn what_is_on_its_way_counts_where_it_goes() {
 }
 
 #[test]
-fn the_work_goes_where_it_is_lacking() {
+fn selects_slots_by_load() {
     let mut cluster = Cluster::new();
     cluster.apply(Op::Join { groups: vec![group(1)] });
     cluster.carry_out(cluster.plan(&Loads::new()));
@@ -138,7 +139,7 @@ fn the_work_goes_where_it_is_lacking() {
 }
 
 #[test]
-fn parts_are_no_larger_than_they_may_be() {
+fn batches_respect_limits() {
     let slots = SlotSet::all();
     let parts = [(slots.clone(), GroupId(2))];
     let even = cut(&parts, &Loads::new(), Cut::default());
@@ -149,8 +150,8 @@ fn parts_are_no_larger_than_they_may_be() {
     assert!(large.iter().all(|(slots, _)| slots.len() == 2));
     let small = Cut { bytes_max: 1, ..Cut::default() };
     assert!(cut(&parts, &loads, small).iter().all(|(slots, _)| slots.len() == 1));
-    let again: SlotSet = large.iter().flat_map(|(slots, _)| slots.iter()).collect();
-    assert_eq!(again, slots);
+    let rejoined: SlotSet = large.iter().flat_map(|(slots, _)| slots.iter()).collect();
+    assert_eq!(rejoined, slots);
 }
 
 proptest! {
@@ -159,7 +160,7 @@ proptest! {
     /// For any joins, leaves and loads, the plan is minimal, the result is balanced, and replanning
     /// yields nothing.
     #[test]
-    fn plans_are_even_minimal_and_the_same_again(
+    fn plans_are_balanced_minimal_and_stable(
         changes in prop::collection::vec((0..3u8, 1..9u32), 1..12),
         work in prop::collection::btree_map(0..SLOTS, 0..1000u64, 0..50),
     ) {
@@ -169,8 +170,8 @@ proptest! {
             .map(|(slot, work)| (slot, SlotLoad { bytes: work, work }))
             .collect();
         let mut cluster = Cluster::new();
-        for (what, id) in changes {
-            match what {
+        for (action, id) in changes {
+            match action {
                 0 => cluster.apply(Op::Leave { groups: vec![GroupId(id)] }),
                 _ => cluster.apply(Op::Join { groups: vec![group(id)] }),
             };
@@ -184,8 +185,8 @@ proptest! {
             prop_assert!(cut.iter().all(|(slots, _)| slots.len() <= 256));
             cluster.carry_out(cut);
             let counts = cluster.counts();
-            let (least, most) = (counts.values().min().unwrap(), counts.values().max().unwrap());
-            prop_assert!(most - least <= 1, "{counts:?}");
+            let (min, max) = (counts.values().min().unwrap(), counts.values().max().unwrap());
+            prop_assert!(max - min <= 1, "{counts:?}");
             prop_assert!(cluster.plan(&loads).is_empty());
         }
     }

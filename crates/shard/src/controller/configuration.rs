@@ -72,17 +72,17 @@ impl Configuration {
     /// Fails if the input has another version, is truncated, exceeds the group or node limits, or
     /// assigns a slot to an unknown group.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBytes> {
-        let read: Self = from_bytes(VERSION, bytes)?;
-        let too_many = read.groups.len() > GROUPS_MAX
-            || read.gone.len() > GONE_MAX
-            || read.groups.values().any(|group| group.nodes.len() > NODES_PER_GROUP_MAX);
+        let decoded: Self = from_bytes(VERSION, bytes)?;
+        let too_many = decoded.groups.len() > GROUPS_MAX
+            || decoded.gone.len() > GONE_MAX
+            || decoded.groups.values().any(|group| group.nodes.len() > NODES_PER_GROUP_MAX);
         if too_many {
-            return Err(BadBytes::Broken("more groups or nodes than there may be"));
+            return Err(BadBytes::Broken("too many groups or nodes"));
         }
-        if read.runs().any(|(.., owner)| owner.is_some_and(|id| read.group(id).is_none())) {
-            return Err(BadBytes::Broken("a slot is owned by a group that is not there"));
+        if decoded.runs().any(|(.., owner)| owner.is_some_and(|id| decoded.group(id).is_none())) {
+            return Err(BadBytes::Broken("a slot is owned by an unknown group"));
         }
-        Ok(read)
+        Ok(decoded)
     }
 
     /// Returns the epoch, which every change increments.
@@ -122,7 +122,7 @@ impl Configuration {
 
     /// Returns the slots of `owner`, or the unowned slots for `None`.
     pub fn slots_of(&self, owner: Option<GroupId>) -> SlotSet {
-        self.owners.select(|found| found == owner)
+        self.owners.select(|candidate| candidate == owner)
     }
 
     /// Returns the slot map as ordered ranges of (first slot, last slot, owner).
@@ -157,20 +157,20 @@ mod tests {
     }
 
     #[test]
-    fn configurations_survive_their_bytes_and_every_cut_is_refused() {
-        let whole = two_groups();
-        let bytes = whole.to_bytes();
-        assert_eq!(Configuration::from_bytes(&bytes), Ok(whole));
+    fn round_trips_and_rejects_truncation() {
+        let configuration = two_groups();
+        let bytes = configuration.to_bytes();
+        assert_eq!(Configuration::from_bytes(&bytes), Ok(configuration));
         for end in 0..bytes.len() {
             assert!(Configuration::from_bytes(&bytes[..end]).is_err(), "cut at {end}");
         }
     }
 
     #[test]
-    fn an_owner_that_is_no_group_is_refused() {
+    fn rejects_unknown_owner() {
         let mut broken = two_groups();
         broken.groups.remove(&GroupId(2));
-        let read = Configuration::from_bytes(&broken.to_bytes());
-        assert!(matches!(read, Err(BadBytes::Broken(_))), "{read:?}");
+        let decoded = Configuration::from_bytes(&broken.to_bytes());
+        assert!(matches!(decoded, Err(BadBytes::Broken(_))), "{decoded:?}");
     }
 }

@@ -70,9 +70,9 @@ impl History {
             return None;
         }
         let steps = usize::try_from(epoch.0.checked_sub(self.base.epoch.0)?).ok()?;
-        let mut found = self.base.clone();
-        self.changes.iter().take(steps).for_each(|change| change.apply(&mut found));
-        Some(found)
+        let mut configuration = self.base.clone();
+        self.changes.iter().take(steps).for_each(|change| change.apply(&mut configuration));
+        Some(configuration)
     }
 
     /// Validates a decoded history.
@@ -95,7 +95,7 @@ impl Change {
             };
         }
         configuration.gone.extend(&self.gone);
-        let too_many = configuration.gone.len().saturating_sub(GONE_MAX);
-        configuration.gone.drain(..too_many);
+        let excess = configuration.gone.len().saturating_sub(GONE_MAX);
+        configuration.gone.drain(..excess);
     }
 }

@@ -79,22 +79,22 @@ pub enum MoveAnswer {
 impl Wire for MoveAnswer {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Self::UnderWay(found) => {
+            Self::UnderWay(migration) => {
                 out.push(1);
-                found.put(out);
+                migration.put(out);
             }
-            Self::Finished(end) => {
+            Self::Finished(finished) => {
                 out.push(2);
-                end.put(out);
+                finished.put(out);
             }
             Self::Unknown => out.push(3),
         }
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        match from.u8()? {
-            1 => Move::take(from).map(Self::UnderWay),
-            2 => Finished::take(from).map(Self::Finished),
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        match reader.u8()? {
+            1 => Move::take(reader).map(Self::UnderWay),
+            2 => Finished::take(reader).map(Self::Finished),
             3 => Ok(Self::Unknown),
             kind => Err(BadBytes::Kind(kind)),
         }
@@ -144,7 +144,7 @@ impl Controller {
             Some(GroupEntry { joined: 0, nodes: nodes.clone(), is_leaving: false })
         };
         controller.history.advance(Change {
-            slots: slots.map(|(at, (id, _))| (founding_slots(at, count), *id)).collect(),
+            slots: slots.map(|(index, (id, _))| (founding_slots(index, count), *id)).collect(),
             groups: groups.iter().map(|(id, nodes)| (*id, entry(nodes))).collect(),
             gone: Vec::new(),
         });
@@ -199,8 +199,8 @@ impl Controller {
 
     /// Returns the status of a migration.
     pub fn answer(&self, id: MoveId) -> MoveAnswer {
-        if let Some(found) = self.moves.get(&id) {
-            return MoveAnswer::UnderWay(found.clone());
+        if let Some(migration) = self.moves.get(&id) {
+            return MoveAnswer::UnderWay(migration.clone());
         }
         let finished = self.finished.iter().find(|finished| finished.id == id);
         finished.map_or(MoveAnswer::Unknown, |finished| MoveAnswer::Finished(*finished))
@@ -232,9 +232,10 @@ impl Controller {
     /// [`BadBytes`] if the input is corrupt or has another version.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, BadBytes> {
         let state: Self = from_checked_bytes(VERSION, bytes)?;
-        let known = |(id, found): (&MoveId, &Move)| *id == found.tag.id && *id <= state.last_move;
+        let known =
+            |(id, migration): (&MoveId, &Move)| *id == migration.tag.id && *id <= state.last_move;
         if !state.history.is_sound() || !state.moves.iter().all(known) {
-            return Err(BadBytes::Broken("a controller's state that does not hold together"));
+            return Err(BadBytes::Broken("inconsistent controller state"));
         }
         Ok(state)
     }
@@ -249,7 +250,7 @@ impl Controller {
                     None => Reply::Done { epoch },
                 }
             }
-            Err(why) => Reply::Refused { why },
+            Err(reason) => Reply::Refused { why: reason },
         }
     }
 
@@ -258,7 +259,9 @@ impl Controller {
         match op {
             Op::Join { groups } => self.join(index, groups)?,
             Op::Leave { groups } => self.leave(groups)?,
-            Op::Want { group, instead_of, nodes } => self.want(*group, instead_of, nodes)?,
+            Op::Want { group, instead_of: expected, nodes } => {
+                self.want(*group, expected, nodes)?
+            }
             Op::Observe { group, at, nodes } => {
                 self.check_ref(*group)?;
                 check_nodes(nodes)?;
@@ -268,7 +271,7 @@ impl Controller {
             }
             Op::Plan { at, parts } => return self.plan(index, *at, parts).map(Some),
             Op::Commit { tag } => self.commit(*tag)?,
-            Op::Abort { tag, then, why } => self.abort(index, *tag, *then, *why)?,
+            Op::Abort { tag, then, why: reason } => self.abort(index, *tag, *then, *reason)?,
             Op::Closed { tag, side } => self.close(*tag, *side)?,
             Op::Forget { node, incarnation } => self.forget(*node, *incarnation)?,
             Op::Split { tag, keep } => self.split(index, *tag, keep)?,
@@ -326,12 +329,12 @@ impl Controller {
     fn want(
         &mut self,
         group: GroupRef,
-        instead_of: &[NodeId],
+        expected: &[NodeId],
         nodes: &[NodeId],
     ) -> Result<(), Refusal> {
         let entry = self.check_ref(group)?;
         check_nodes(nodes)?;
-        if entry.nodes != instead_of {
+        if entry.nodes != expected {
             return Err(Refusal::WishChanged { group: group.id });
         }
         let entry = GroupEntry { nodes: nodes.to_vec(), ..entry.clone() };
@@ -343,12 +346,12 @@ impl Controller {
     fn plan(
         &mut self,
         index: Index,
-        at: Option<Epoch>,
+        expected_epoch: Option<Epoch>,
         parts: &[(SlotSet, GroupId)],
     ) -> Result<MoveId, Refusal> {
         let configuration = self.configuration();
         let epoch = configuration.epoch;
-        if at.is_some_and(|at| at != epoch) {
+        if expected_epoch.is_some_and(|expected_epoch| expected_epoch != epoch) {
             return Err(Refusal::OtherEpoch { epoch });
         }
         if parts.is_empty() || parts.iter().any(|(slots, _)| slots.is_empty()) {
@@ -391,18 +394,18 @@ impl Controller {
         }
         let first = self.last_move.0 + 1;
         // Unowned slots have no source and nothing to copy, so their migrations commit immediately.
-        let mut founded = Vec::new();
+        let mut assigned = Vec::new();
         for mut new in opened {
             if new.from.is_none() {
                 new.phase = Phase::Committed;
                 new.source_closed = true;
-                founded.push((new.slots.clone(), new.to.id));
+                assigned.push((new.slots.clone(), new.to.id));
             }
             self.last_move = new.tag.id;
             self.moves.insert(new.tag.id, new);
         }
-        if !founded.is_empty() {
-            self.history.advance(Change { slots: founded, ..Change::default() });
+        if !assigned.is_empty() {
+            self.history.advance(Change { slots: assigned, ..Change::default() });
         }
         Ok(MoveId(first))
     }
@@ -410,35 +413,36 @@ impl Controller {
     /// Returns the migration if `tag` is its current, undecided attempt.
     fn current(&mut self, tag: Tag) -> Result<&mut Move, Refusal> {
         let id = tag.id;
-        let found = self.moves.get_mut(&id).ok_or(Refusal::NoMove { id })?;
-        let is_current = found.tag == tag || injected(InjectedBug::CommitOfOldAttempt);
-        if is_current && matches!(found.phase, Phase::Planned) {
-            Ok(found)
+        let migration = self.moves.get_mut(&id).ok_or(Refusal::NoMove { id })?;
+        let is_current = migration.tag == tag || injected(InjectedBug::CommitOfOldAttempt);
+        if is_current && matches!(migration.phase, Phase::Planned) {
+            Ok(migration)
         } else {
             Err(Refusal::NotCurrent { id })
         }
     }
 
     fn commit(&mut self, tag: Tag) -> Result<(), Refusal> {
-        let found = self.current(tag)?;
-        found.phase = Phase::Committed;
-        let slots = vec![(found.slots.clone(), found.to.id)];
+        let migration = self.current(tag)?;
+        migration.phase = Phase::Committed;
+        let slots = vec![(migration.slots.clone(), migration.to.id)];
         self.history.advance(Change { slots, ..Change::default() });
         Ok(())
     }
 
-    fn abort(&mut self, index: Index, tag: Tag, then: Then, why: Why) -> Result<(), Refusal> {
+    fn abort(&mut self, index: Index, tag: Tag, then: Then, reason: Why) -> Result<(), Refusal> {
         let (epoch, now) = (self.configuration().epoch, self.log_time);
-        let found = self.current(tag)?;
+        let migration = self.current(tag)?;
         match then {
-            Then::Cancel => found.phase = Phase::Cancelled { why },
-            Then::Retry if found.tag.attempt.0 >= ATTEMPTS_MAX => {
-                found.phase = Phase::Cancelled { why };
+            Then::Cancel => migration.phase = Phase::Cancelled { why: reason },
+            Then::Retry if migration.tag.attempt.0 >= ATTEMPTS_MAX => {
+                migration.phase = Phase::Cancelled { why: reason };
             }
             Then::Retry => {
-                found.tag = Tag { epoch, attempt: found.tag.attempt.next(), ..found.tag };
-                found.incarnation = SlotIncarnation(index.0);
-                found.opened = now;
+                migration.tag =
+                    Tag { epoch, attempt: migration.tag.attempt.next(), ..migration.tag };
+                migration.incarnation = SlotIncarnation(index.0);
+                migration.opened = now;
             }
         }
         Ok(())
@@ -452,20 +456,21 @@ impl Controller {
             return Err(Refusal::TooMany { what: What::Moves, most: MOVES_MAX as u64 });
         }
         let last = self.last_move;
-        let found = self.current(tag)?;
-        if found.tag.attempt.0 >= ATTEMPTS_MAX {
+        let migration = self.current(tag)?;
+        if migration.tag.attempt.0 >= ATTEMPTS_MAX {
             return Err(Refusal::TooMany { what: What::Attempts, most: ATTEMPTS_MAX.into() });
         }
-        let rest = found.slots.without(keep);
-        if keep.is_empty() || rest.is_empty() || rest.len() + keep.len() != found.slots.len() {
+        let rest = migration.slots.without(keep);
+        if keep.is_empty() || rest.is_empty() || rest.len() + keep.len() != migration.slots.len() {
             return Err(Refusal::Malformed);
         }
         let id = MoveId(last.0 + 1);
-        let (attempt, incarnation) = (found.tag.attempt.next(), SlotIncarnation(index.0));
-        found.tag = Tag { epoch, attempt, ..found.tag };
-        (found.slots, found.incarnation, found.opened) = (keep.clone(), incarnation, now);
+        let (attempt, incarnation) = (migration.tag.attempt.next(), SlotIncarnation(index.0));
+        migration.tag = Tag { epoch, attempt, ..migration.tag };
+        (migration.slots, migration.incarnation, migration.opened) =
+            (keep.clone(), incarnation, now);
         let tag = Tag { epoch, id, attempt: Attempt::FIRST };
-        let other = Move { tag, slots: rest, ..found.clone() };
+        let other = Move { tag, slots: rest, ..migration.clone() };
         self.last_move = id;
         self.moves.insert(id, other);
         Ok(())
@@ -473,16 +478,16 @@ impl Controller {
 
     fn close(&mut self, tag: Tag, side: Side) -> Result<(), Refusal> {
         let id = tag.id;
-        let found = self.moves.get_mut(&id).ok_or(Refusal::NoMove { id })?;
-        if found.tag != tag || matches!(found.phase, Phase::Planned) {
+        let migration = self.moves.get_mut(&id).ok_or(Refusal::NoMove { id })?;
+        if migration.tag != tag || matches!(migration.phase, Phase::Planned) {
             return Err(Refusal::NotCurrent { id });
         }
         match side {
-            Side::Source => found.source_closed = true,
-            Side::Target => found.target_closed = true,
+            Side::Source => migration.source_closed = true,
+            Side::Target => migration.target_closed = true,
         }
-        let is_done = matches!(found.phase, Phase::Committed);
-        if found.is_closed() {
+        let is_done = matches!(migration.phase, Phase::Committed);
+        if migration.is_closed() {
             self.moves.remove(&id);
             let epoch = self.configuration().epoch;
             self.finished.push_back(Finished { id, is_done, epoch });
@@ -501,8 +506,8 @@ impl Controller {
             return Err(Refusal::NodeInUse { node, group });
         }
         if !self.configuration().is_gone(node, incarnation) {
-            let gone = vec![(node, incarnation)];
-            self.history.advance(Change { gone, ..Change::default() });
+            let removed = vec![(node, incarnation)];
+            self.history.advance(Change { gone: removed, ..Change::default() });
         }
         Ok(())
     }
@@ -511,17 +516,17 @@ impl Controller {
     fn remove_empty_leavers(&mut self) {
         let configuration = self.configuration();
         let leaving = configuration.groups().filter(|(_, group)| group.is_leaving);
-        let gone: Vec<GroupId> = leaving
+        let removed: Vec<GroupId> = leaving
             .map(|(id, _)| id)
             .filter(|id| configuration.slots_of(Some(*id)).is_empty())
             .filter(|id| {
-                let needs = |found: &Move| {
-                    found.to.id == *id || found.from.is_some_and(|from| from.id == *id)
+                let needs = |migration: &Move| {
+                    migration.to.id == *id || migration.from.is_some_and(|from| from.id == *id)
                 };
                 !self.moves.values().any(needs)
             })
             .collect();
-        for id in gone {
+        for id in removed {
             self.observed.remove(&id);
             let groups = vec![(id, None)];
             self.history.advance(Change { groups, ..Change::default() });
@@ -535,11 +540,11 @@ impl Controller {
     }
 }
 
-/// Returns the initial slots of group `at` out of `count`: a contiguous range, equal in size to the
-/// others within one slot.
-pub fn founding_slots(at: usize, count: usize) -> SlotSet {
-    let first = |at: usize| (usize::from(SLOTS) * at).checked_div(count).unwrap_or_default();
-    (first(at)..first(at + 1)).filter_map(|slot| Slot::new(slot.try_into().ok()?)).collect()
+/// Returns the initial slots of group `index` out of `count`: a contiguous range, equal in size to
+/// the others within one slot.
+pub fn founding_slots(index: usize, count: usize) -> SlotSet {
+    let first = |index: usize| (usize::from(SLOTS) * index).checked_div(count).unwrap_or_default();
+    (first(index)..first(index + 1)).filter_map(|slot| Slot::new(slot.try_into().ok()?)).collect()
 }
 
 fn check_nodes(nodes: &[NodeId]) -> Result<(), Refusal> {

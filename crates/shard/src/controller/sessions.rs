@@ -15,7 +15,7 @@ pub const DEADLINE_MAX_MS: u64 = 600_000;
 pub const SESSIONS_MAX: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Answered {
+struct CompletionRecord {
     seq: Seq,
     deadline: LogTime,
     reply: Reply,
@@ -24,10 +24,10 @@ struct Answered {
 /// Each client's latest request and its reply, kept while a retry is possible.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Sessions {
-    clients: BTreeMap<ClientId, Answered>,
+    clients: BTreeMap<ClientId, CompletionRecord>,
 }
 
-wire!(struct Answered { seq, deadline, reply });
+wire!(struct CompletionRecord { seq, deadline, reply });
 wire!(struct Sessions { clients });
 
 /// The deduplication decision for a request.
@@ -62,6 +62,6 @@ impl Sessions {
 
     pub(crate) fn keep(&mut self, session: &Session, reply: &Reply) {
         let Session { client, seq, deadline } = *session;
-        self.clients.insert(client, Answered { seq, deadline, reply: reply.clone() });
+        self.clients.insert(client, CompletionRecord { seq, deadline, reply: reply.clone() });
     }
 }

@@ -56,8 +56,8 @@ impl Log {
 
     fn found(&self, id: MoveId) -> Move {
         match self.controller.answer(id) {
-            MoveAnswer::UnderWay(found) => found,
-            other => panic!("{id} is not under way: {other:?}"),
+            MoveAnswer::UnderWay(migration) => migration,
+            other => panic!("{id} is not active: {other:?}"),
         }
     }
 
@@ -99,7 +99,7 @@ fn plan(slots: &str, to: u32) -> Op {
 }
 
 #[test]
-fn configuration_0_is_empty_and_numbers_rise_by_one() {
+fn epochs_start_at_zero_and_increment() {
     let mut log = Log::new();
     let first = log.controller.configuration().clone();
     assert_eq!((first.epoch(), first.groups().len()), (Epoch(0), 0));
@@ -114,7 +114,7 @@ fn configuration_0_is_empty_and_numbers_rise_by_one() {
 }
 
 #[test]
-fn a_slot_changes_hands_at_the_commit_and_nowhere_else() {
+fn ownership_changes_only_at_commit() {
     let mut log = Log::two_groups();
     let id = log.plan("5-9", 2);
     assert_eq!(log.owner(7), Some(GroupId(1)));
@@ -134,7 +134,7 @@ fn a_slot_changes_hands_at_the_commit_and_nowhere_else() {
 }
 
 #[test]
-fn a_commit_of_an_attempt_that_was_given_up_is_refused() {
+fn rejects_commit_of_aborted_attempt() {
     let mut log = Log::two_groups();
     let id = log.plan("5", 2);
     let first = log.tag(id);
@@ -151,24 +151,24 @@ fn a_commit_of_an_attempt_that_was_given_up_is_refused() {
 }
 
 #[test]
-fn a_move_of_too_much_is_split_and_what_was_begun_of_it_counts_no_more() {
+fn split_fences_original_attempt() {
     let mut log = Log::two_groups();
     let id = log.plan("5-9", 2);
-    let whole = log.found(id);
+    let original = log.found(id);
     let slots = |text: &str| text.parse::<SlotSet>().unwrap();
-    let split = |keep: &str| Op::Split { tag: whole.tag, keep: slots(keep) };
-    for wrong in ["5-9", "8-10", "20"] {
-        assert_eq!(log.refusal(split(wrong)), Refusal::Malformed, "{wrong}");
+    let split = |keep: &str| Op::Split { tag: original.tag, keep: slots(keep) };
+    for invalid in ["5-9", "8-10", "20"] {
+        assert_eq!(log.refusal(split(invalid)), Refusal::Malformed, "{invalid}");
     }
     assert!(matches!(log.run(split("5-6")), Reply::Done { .. }));
     assert_eq!(log.refusal(split("5")), Refusal::NotCurrent { id });
-    assert_eq!(log.refusal(Op::Commit { tag: whole.tag }), Refusal::NotCurrent { id });
+    assert_eq!(log.refusal(Op::Commit { tag: original.tag }), Refusal::NotCurrent { id });
     let (kept, rest) = (log.found(id), log.found(MoveId(id.0 + 1)));
     assert_eq!((kept.slots.clone(), rest.slots.clone()), (slots("5-6"), slots("7-9")));
     assert_eq!((kept.part_of, rest.part_of), (id, id));
-    assert!(kept.aborted().is_some_and(|proof| proof.is_of(whole.tag)));
-    assert!(kept.tag > whole.tag && rest.tag > whole.tag && rest.aborted().is_none());
-    assert!(kept.incarnation > whole.incarnation && rest.incarnation > whole.incarnation);
+    assert!(kept.aborted().is_some_and(|proof| proof.is_of(original.tag)));
+    assert!(kept.tag > original.tag && rest.tag > original.tag && rest.aborted().is_none());
+    assert!(kept.incarnation > original.incarnation && rest.incarnation > original.incarnation);
     // Both halves stay locked and commit independently.
     assert!(matches!(log.refusal(plan("9", 2)), Refusal::InMove { .. }));
     log.run(Op::Commit { tag: kept.tag });
@@ -180,7 +180,7 @@ fn a_move_of_too_much_is_split_and_what_was_begun_of_it_counts_no_more() {
 }
 
 #[test]
-fn a_slot_is_in_one_move_at_a_time() {
+fn slot_is_in_one_migration_at_a_time() {
     let mut log = Log::two_groups();
     let id = log.plan("5-9", 2);
     let slot = Slot::new(9).unwrap();
@@ -203,7 +203,7 @@ fn a_slot_is_in_one_move_at_a_time() {
 }
 
 #[test]
-fn plans_name_groups_that_stay_and_slots_of_one_owner() {
+fn rejects_invalid_plans() {
     let mut log = Log::two_groups();
     assert_eq!(log.refusal(plan("5", 1)), Refusal::AlreadyThere { group: GroupId(1) });
     assert_eq!(log.refusal(plan("5", 3)), Refusal::NoGroup { group: GroupId(3) });
@@ -222,7 +222,7 @@ fn plans_name_groups_that_stay_and_slots_of_one_owner() {
 }
 
 #[test]
-fn a_group_that_leaves_is_gone_when_it_has_nothing_and_comes_back_as_another() {
+fn departed_group_rejoins_as_new_generation() {
     let mut log = Log::two_groups();
     let first = log.controller.configuration().group_ref(GroupId(2)).unwrap();
     log.run(leave(2));
@@ -246,7 +246,7 @@ fn a_group_that_leaves_is_gone_when_it_has_nothing_and_comes_back_as_another() {
 }
 
 #[test]
-fn a_group_about_to_leave_may_stay_after_all() {
+fn join_cancels_departure() {
     let mut log = Log::two_groups();
     log.run(leave(1));
     let before = log.controller.configuration().group(GroupId(1)).unwrap().clone();
@@ -257,7 +257,7 @@ fn a_group_about_to_leave_may_stay_after_all() {
 }
 
 #[test]
-fn wishes_replace_the_one_they_name_and_reports_only_go_forward() {
+fn rejects_stale_placements_and_reports() {
     let mut log = Log::two_groups();
     let group = log.controller.configuration().group_ref(GroupId(2)).unwrap();
     let want = |instead_of: u64, nodes: u64| Op::Want {
@@ -278,7 +278,7 @@ fn wishes_replace_the_one_they_name_and_reports_only_go_forward() {
 }
 
 #[test]
-fn a_request_takes_effect_once_and_not_after_its_deadline() {
+fn request_applies_once_before_deadline() {
     let mut log = Log::two_groups();
     let command = log.command(plan("1-3", 2));
     let reply = log.apply(&command);
@@ -306,7 +306,7 @@ fn a_request_takes_effect_once_and_not_after_its_deadline() {
 }
 
 #[test]
-fn a_store_from_before_the_controller_is_adopted() {
+fn adopts_unsharded_store() {
     let controller = Controller::adopting(GroupId(1), vec![NodeId(1)]);
     let configuration = controller.configuration();
     assert_eq!(configuration.epoch(), Epoch(1));
@@ -315,7 +315,7 @@ fn a_store_from_before_the_controller_is_adopted() {
 }
 
 #[test]
-fn history_forgets_the_oldest_and_says_so() {
+fn history_discards_oldest() {
     let mut log = Log::two_groups();
     for number in 0..HISTORY_MAX as u64 + 10 {
         let group = log.controller.configuration().group_ref(GroupId(2)).unwrap();
@@ -372,18 +372,19 @@ fn any_op() -> impl Strategy<Value = Op> {
 
 /// Rewrites most tags to name the current attempt.
 fn meant(log: &Log, op: Op) -> Op {
-    let found = |tag: Tag| match log.controller.answer(tag.id) {
-        MoveAnswer::UnderWay(found) if tag.epoch.0 > 1 => Some(found),
+    let migration = |tag: Tag| match log.controller.answer(tag.id) {
+        MoveAnswer::UnderWay(migration) if tag.epoch.0 > 1 => Some(migration),
         _ => None,
     };
-    let current = |tag: Tag| found(tag).map_or(tag, |found| found.tag);
+    let current = |tag: Tag| migration(tag).map_or(tag, |migration| migration.tag);
     match op {
         Op::Commit { tag } => Op::Commit { tag: current(tag) },
         Op::Abort { tag, then, why } => Op::Abort { tag: current(tag), then, why },
         Op::Closed { tag, side } => Op::Closed { tag: current(tag), side },
         Op::Split { tag, keep } => {
-            let some = found(tag).map(|found| found.slots.iter().take(keep.len()).collect());
-            Op::Split { tag: current(tag), keep: some.unwrap_or(keep) }
+            let subset =
+                migration(tag).map(|migration| migration.slots.iter().take(keep.len()).collect());
+            Op::Split { tag: current(tag), keep: subset.unwrap_or(keep) }
         }
         other => other,
     }
@@ -396,7 +397,7 @@ proptest! {
     /// configurations are immutable. An encoding round trip at any point changes nothing, and no
     /// command is applied twice.
     #[test]
-    fn history_is_what_it_was(ops in prop::collection::vec(any_op(), 1..60)) {
+    fn history_is_immutable(ops in prop::collection::vec(any_op(), 1..60)) {
         let mut log = Log::new();
         log.run(join(&[1, 2, 3]));
         let mut seen = vec![log.controller.configuration_at(Epoch(0)).unwrap()];
@@ -405,8 +406,8 @@ proptest! {
             let op = meant(&log, op);
             let before = log.controller.configuration().clone();
             let command = log.command(op.clone());
-            let read = Command::from_bytes(&command.to_bytes());
-            prop_assert_eq!(read.as_ref(), Ok(&command));
+            let decoded = Command::from_bytes(&command.to_bytes());
+            prop_assert_eq!(decoded.as_ref(), Ok(&command));
             let restarted = Controller::from_bytes(&log.controller.to_bytes());
             let mut restarted = restarted.map_err(|error| TestCaseError::fail(error.to_string()))?;
             let reply = log.apply(&command);
@@ -416,8 +417,8 @@ proptest! {
             for epoch in before.epoch().0 + 1..=after.epoch().0 {
                 seen.push(log.controller.configuration_at(Epoch(epoch)).unwrap());
             }
-            let gives = matches!(op, Op::Commit { .. } | Op::Plan { .. });
-            prop_assert!(gives || before.owners == after.owners, "{op:?}");
+            let may_reassign = matches!(op, Op::Commit { .. } | Op::Plan { .. });
+            prop_assert!(may_reassign || before.owners == after.owners, "{op:?}");
             let owned = after.groups().all(|(id, _)| id != GroupId(0));
             prop_assert!(owned);
             for (_, _, owner) in after.owners.iter() {
@@ -429,14 +430,14 @@ proptest! {
             prop_assert_eq!(&state, &log.controller);
         }
         for (epoch, configuration) in seen.iter().enumerate() {
-            let found = log.controller.configuration_at(Epoch(epoch as u64));
-            prop_assert_eq!(found.as_ref(), Some(configuration));
+            let actual = log.controller.configuration_at(Epoch(epoch as u64));
+            prop_assert_eq!(actual.as_ref(), Some(configuration));
         }
     }
 
     /// Corrupt input is detected and never causes a panic.
     #[test]
-    fn damage_is_an_error(
+    fn detects_corruption(
         ops in prop::collection::vec(any_op(), 1..12),
         at in any::<prop::sample::Index>(),
         flip in 1..=255u8,
@@ -449,14 +450,14 @@ proptest! {
         }
         let mut bytes = log.controller.to_bytes();
         prop_assert!(Controller::from_bytes(&bytes[..cut.index(bytes.len())]).is_err());
-        let place = at.index(bytes.len());
-        bytes[place] ^= flip;
+        let position = at.index(bytes.len());
+        bytes[position] ^= flip;
         prop_assert!(Controller::from_bytes(&bytes).is_err());
         for op in ops {
             let mut bytes = log.command(op).to_bytes();
             prop_assert!(Command::from_bytes(&bytes[..cut.index(bytes.len())]).is_err());
-            let place = at.index(bytes.len());
-            bytes[place] ^= flip;
+            let position = at.index(bytes.len());
+            bytes[position] ^= flip;
             // Commands rely on the log's checksum, so corruption may decode as a different command.
             // Applying it must not panic.
             if let Ok(command) = Command::from_bytes(&bytes) {
@@ -467,7 +468,7 @@ proptest! {
 }
 
 #[test]
-fn groups_that_begin_together_share_the_slots_evenly() {
+fn initial_groups_share_slots_evenly() {
     let groups: Vec<_> = (1..=3).map(|id| (GroupId(id), vec![NodeId(u64::from(id))])).collect();
     let controller = Controller::founding(&groups);
     let configuration = controller.configuration();
@@ -476,17 +477,17 @@ fn groups_that_begin_together_share_the_slots_evenly() {
         groups.iter().map(|(id, _)| configuration.slots_of(Some(*id)).len()).collect();
     assert_eq!(counts, [5461, 5461, 5462]);
     assert_eq!(configuration.slots_of(None).len(), 0);
-    for (at, (id, _)) in groups.iter().enumerate() {
-        assert_eq!(configuration.slots_of(Some(*id)), founding_slots(at, groups.len()));
+    for (position, (id, _)) in groups.iter().enumerate() {
+        assert_eq!(configuration.slots_of(Some(*id)), founding_slots(position, groups.len()));
         let group = configuration.group_ref(*id).unwrap();
-        let holdings = crate::OwnedSlots::founding(group, &founding_slots(at, 3));
-        assert_eq!(holdings.serving(), founding_slots(at, 3));
+        let owned_slots = crate::OwnedSlots::founding(group, &founding_slots(position, 3));
+        assert_eq!(owned_slots.serving(), founding_slots(position, 3));
     }
     assert_eq!(Controller::from_bytes(&controller.to_bytes()), Ok(controller));
 }
 
 #[test]
-fn a_node_is_forgotten_when_nothing_needs_it_and_only_its_directory() {
+fn removes_only_unused_node_incarnation() {
     let groups = [(GroupId(1), vec![NodeId(1), NodeId(2)])];
     let mut controller = Controller::founding(&groups);
     let group = controller.configuration().group_ref(GroupId(1)).unwrap();
@@ -506,14 +507,14 @@ fn a_node_is_forgotten_when_nothing_needs_it_and_only_its_directory() {
     decide(&mut controller, observe(5, &[1, 2]));
     let (instead_of, nodes) = (vec![NodeId(1), NodeId(2)], vec![NodeId(1), NodeId(3)]);
     decide(&mut controller, Op::Want { group, instead_of, nodes });
-    assert_eq!(decide(&mut controller, forget.clone()), in_use, "its replica is still there");
+    assert_eq!(decide(&mut controller, forget.clone()), in_use, "the node still has a replica");
     decide(&mut controller, observe(9, &[1, 3]));
     let done = Reply::Done { epoch: Epoch(3) };
     assert_eq!(decide(&mut controller, forget.clone()), done);
-    assert_eq!(decide(&mut controller, forget), done, "once is enough");
-    let now = controller.configuration();
-    assert!(now.is_gone(NodeId(2), Incarnation(20)));
-    assert!(!now.is_gone(NodeId(2), Incarnation(21)));
+    assert_eq!(decide(&mut controller, forget), done, "removal is idempotent");
+    let latest = controller.configuration();
+    assert!(latest.is_gone(NodeId(2), Incarnation(20)));
+    assert!(!latest.is_gone(NodeId(2), Incarnation(21)));
     assert!(!controller.configuration_at(Epoch(2)).unwrap().is_gone(NodeId(2), Incarnation(20)));
     assert_eq!(Controller::from_bytes(&controller.to_bytes()), Ok(controller));
 }

@@ -38,41 +38,43 @@ pub struct Source<'a, D> {
 /// # Errors
 /// Fails if the rows cannot be read.
 pub fn source_step<D: SourceData>(source: &Source<'_, D>) -> Result<Step, D::Error> {
-    let Source { holdings, found, .. } = source;
-    let tag = found.tag;
-    if found.from != Some(holdings.group()) {
+    let Source { holdings: owned_slots, found: migration, .. } = source;
+    let tag = migration.tag;
+    if migration.from != Some(owned_slots.group()) {
         return Ok(Step::Over);
     }
-    let export = holdings.export(tag.id);
-    let is_closed = holdings.is_closed(tag, &found.slots);
-    Ok(match (found.phase, export) {
+    let export = owned_slots.export(tag.id);
+    let is_closed = owned_slots.is_closed(tag, &migration.slots);
+    Ok(match (migration.phase, export) {
         (_, Some(export)) if export.tag > tag => Step::AskController(tag.id),
-        (Phase::Planned, Some(export)) if export.tag < tag => match found.aborted() {
-            Some(cites) => {
+        (Phase::Planned, Some(export)) if export.tag < tag => match migration.aborted() {
+            Some(proof) => {
                 let slots = export.slots.clone();
-                source.propose(export.tag, GroupOp::Unfreeze { cites, slots })
+                source.propose(export.tag, GroupOp::Unfreeze { cites: proof, slots })
             }
             None => Step::AskController(tag.id),
         },
         (Phase::Planned, Some(export)) => return source.transfer(export),
         (Phase::Planned, None) if is_closed => Step::AskController(tag.id),
-        (Phase::Planned, None) if holdings.serves_all(&found.slots) => {
-            source.propose(tag, GroupOp::ExportOpen { slots: found.slots.clone() })
+        (Phase::Planned, None) if owned_slots.serves_all(&migration.slots) => {
+            source.propose(tag, GroupOp::ExportOpen { slots: migration.slots.clone() })
         }
         // An earlier migration of these slots into this group must finish first.
         (Phase::Planned, None) => Step::Wait,
-        (Phase::Committed, Some(export)) if export.tag == tag => match found.committed() {
-            Some(cites) => source.propose(tag, GroupOp::Drop { cites }),
+        (Phase::Committed, Some(export)) if export.tag == tag => match migration.committed() {
+            Some(proof) => source.propose(tag, GroupOp::Drop { cites: proof }),
             None => Step::AskController(tag.id),
         },
-        (Phase::Cancelled { .. }, _) if !is_closed => match found.aborted() {
-            Some(cites) => {
-                let slots = found.slots.clone();
-                source.propose(tag, GroupOp::Unfreeze { cites, slots })
+        (Phase::Cancelled { .. }, _) if !is_closed => match migration.aborted() {
+            Some(proof) => {
+                let slots = migration.slots.clone();
+                source.propose(tag, GroupOp::Unfreeze { cites: proof, slots })
             }
             None => Step::AskController(tag.id),
         },
-        (Phase::Committed | Phase::Cancelled { .. }, _) if is_closed && !found.source_closed => {
+        (Phase::Committed | Phase::Cancelled { .. }, _)
+            if is_closed && !migration.source_closed =>
+        {
             Step::Tell(Op::Closed { tag, side: Side::Source })
         }
         (Phase::Committed | Phase::Cancelled { .. }, _) if is_closed => Step::Over,
@@ -82,15 +84,15 @@ pub fn source_step<D: SourceData>(source: &Source<'_, D>) -> Result<Step, D::Err
 
 /// Returns the source's next step for a planned migration whose import is complete, or `None` if it
 /// is not complete. Needs no access to the source's state.
-pub fn complete_step(found: &Move, status: &ImportStatus) -> Option<Step> {
-    let tag = found.tag;
+pub fn complete_step(migration: &Move, status: &ImportStatus) -> Option<Step> {
+    let tag = migration.tag;
     let import = status.import.as_ref().filter(|import| import.tag == tag)?;
     let is_complete = import.stage == ImportStage::Complete && !status.is_closed;
-    if found.phase != Phase::Planned || !is_complete {
+    if migration.phase != Phase::Planned || !is_complete {
         return None;
     }
     if injected(InjectedBug::DroppedBeforeCommit) {
-        let (group, op) = (found.from?, GroupOp::Drop { cites: forged(tag).0 });
+        let (group, op) = (migration.from?, GroupOp::Drop { cites: forged(tag).0 });
         return Some(Step::Propose(GroupCommand { group, tag, op }));
     }
     Some(Step::Tell(Op::Commit { tag }))
@@ -114,9 +116,9 @@ impl<D: SourceData> Source<'_, D> {
         let tag = self.found.tag;
         if self.is_late {
             if injected(InjectedBug::UnfreezeByTimer) && export.frozen.is_some() {
-                let cites = forged(tag).1;
+                let proof = forged(tag).1;
                 let slots = export.slots.clone();
-                return Ok(self.propose(tag, GroupOp::Unfreeze { cites, slots }));
+                return Ok(self.propose(tag, GroupOp::Unfreeze { cites: proof, slots }));
             }
             return Ok(self.abort(Then::Retry, Why::Late));
         }
@@ -155,23 +157,23 @@ impl<D: SourceData> Source<'_, D> {
             // This leader has been deposed.
             return Ok(Step::Wait);
         }
-        let (place, reached) = self.resume(export, import);
+        let (position, progress) = self.resume(export, import);
         let (tag, slots) = (self.found.tag, &export.slots);
         // Bulk copy.
-        if let Cursor::At { place: from } = &reached.rows {
-            let piece = self.data.rows(slots, from, self.limits.chunk_bytes)?;
-            return Ok(self.chunk(place, Reached { rows: piece.next, ..reached }, piece.payload));
+        if let Cursor::At { place: from } = &progress.rows {
+            let page = self.data.rows(slots, from, self.limits.chunk_bytes)?;
+            return Ok(self.chunk(position, Reached { rows: page.next, ..progress }, page.payload));
         }
         // Catch-up: send dirty keys until the backlog is small enough to freeze.
-        let changes = self.data.changes(slots, reached.changes, self.limits.chunk_bytes)?;
+        let changes = self.data.changes(slots, progress.changes, self.limits.chunk_bytes)?;
         if changes.has_overflown {
             return Ok(self.abort(Then::Retry, Why::TooManyChanges));
         }
-        let left = changes.left_bytes.saturating_add(changes.payload.len() as u64);
+        let backlog = changes.left_bytes.saturating_add(changes.payload.len() as u64);
         let Some(frozen) = export.frozen else {
-            if left > self.limits.freeze_bytes {
-                let reached = Reached { changes: changes.upto, ..reached };
-                return Ok(self.chunk(place, reached, changes.payload));
+            if backlog > self.limits.freeze_bytes {
+                let progress = Reached { changes: changes.upto, ..progress };
+                return Ok(self.chunk(position, progress, changes.payload));
             }
             let millis = status.log_time.0.saturating_sub(self.now().0);
             if millis > SKEW_MAX_MS {
@@ -181,21 +183,21 @@ impl<D: SourceData> Source<'_, D> {
         };
         // Cutover: send the last dirty keys, then the completion records, then the checksums.
         if !changes.payload.is_empty() {
-            let reached = Reached { changes: changes.upto, ..reached };
-            return Ok(self.chunk(place, reached, changes.payload));
+            let progress = Reached { changes: changes.upto, ..progress };
+            return Ok(self.chunk(position, progress, changes.payload));
         }
-        if let Cursor::At { place: from } = &reached.closing
+        if let Cursor::At { place: from } = &progress.closing
             && !injected(InjectedBug::RecordsLeftBehind)
         {
-            let piece = self.data.closing(slots, from, self.limits.chunk_bytes)?;
+            let page = self.data.closing(slots, from, self.limits.chunk_bytes)?;
             return Ok(self.chunk(
-                place,
-                Reached { closing: piece.next, ..reached },
-                piece.payload,
+                position,
+                Reached { closing: page.next, ..progress },
+                page.payload,
             ));
         }
         Ok(self.send(GroupOp::ImportComplete {
-            place,
+            place: position,
             sums: self.data.live_sums(slots)?,
             frozen_at: frozen.time,
             sent_at: self.now(),
@@ -221,12 +223,12 @@ impl<D: SourceData> Source<'_, D> {
             export.opened
         };
         let rows = import.reached.rows.clone();
-        let reached = Reached { rows, changes, closing: Cursor::START };
-        (import.next.first_in(self.term), reached)
+        let progress = Reached { rows, changes, closing: Cursor::START };
+        (import.next.first_in(self.term), progress)
     }
 
-    fn chunk(&self, place: Place, reached: Reached, payload: bytes::Bytes) -> Step {
+    fn chunk(&self, position: Place, progress: Reached, payload: bytes::Bytes) -> Step {
         let checksum = crc32c::crc32c(&payload);
-        self.send(GroupOp::Chunk { place, reached, payload, checksum })
+        self.send(GroupOp::Chunk { place: position, reached: progress, payload, checksum })
     }
 }

@@ -81,16 +81,16 @@ impl fmt::Display for Stage {
 
 /// Returns the stage at the source, or `None` if the controller or target must be queried first.
 pub fn source_stage<D>(source: &Source<'_, D>) -> Option<Stage> {
-    let Source { holdings, found, target, .. } = source;
-    let tag = found.tag;
-    let export = holdings.export(tag.id);
+    let Source { holdings: owned_slots, found: migration, target, .. } = source;
+    let tag = migration.tag;
+    let export = owned_slots.export(tag.id);
     if let (Phase::Committed | Phase::Cancelled { .. }, true) =
-        (found.phase, holdings.is_closed(tag, &found.slots))
+        (migration.phase, owned_slots.is_closed(tag, &migration.slots))
     {
-        let is_done = found.phase == Phase::Committed;
-        return Some(if is_done { Stage::Dropped } else { Stage::Undone });
+        let is_committed = migration.phase == Phase::Committed;
+        return Some(if is_committed { Stage::Dropped } else { Stage::Undone });
     }
-    match (found.phase, export) {
+    match (migration.phase, export) {
         (_, Some(export)) if export.tag > tag => None,
         (Phase::Cancelled { .. }, _) => Some(Stage::Aborted),
         (Phase::Committed, _) => Some(Stage::Committed),
@@ -113,9 +113,9 @@ pub fn source_stage<D>(source: &Source<'_, D>) -> Option<Stage> {
 }
 
 /// Returns the stage at the target, or `None` while the source is driving the migration.
-pub fn target_stage(holdings: &OwnedSlots, found: &Move) -> Option<Stage> {
-    let is_closed = holdings.is_closed(found.tag, &found.slots);
-    match found.phase {
+pub fn target_stage(owned_slots: &OwnedSlots, migration: &Move) -> Option<Stage> {
+    let is_closed = owned_slots.is_closed(migration.tag, &migration.slots);
+    match migration.phase {
         Phase::Planned => None,
         Phase::Committed if is_closed => Some(Stage::Activated),
         Phase::Committed => Some(Stage::Committed),

@@ -27,18 +27,18 @@ pub(super) struct Explored {
     pub(super) violation: Option<(String, Vec<String>)>,
 }
 
-/// Explores the states reachable from `first`, stopping at the first violation. Panics beyond
+/// Explores the states reachable from `initial`, stopping at the first violation. Panics beyond
 /// `states_max` states.
-pub(super) fn explore<S: System>(first: &S, states_max: usize) -> Explored {
-    let mut ids = HashMap::from([(first.hash(), 0)]);
+pub(super) fn explore<S: System>(initial: &S, states_max: usize) -> Explored {
+    let mut ids = HashMap::from([(initial.hash(), 0)]);
     let mut parents: Vec<usize> = vec![0];
     let mut steps: Vec<(u32, u32)> = Vec::new();
     let mut finished: Vec<usize> = Vec::new();
-    let mut queue = VecDeque::from([(0, first.clone())]);
+    let mut queue = VecDeque::from([(0, initial.clone())]);
     let mut explored = Explored { states: 0, steps: 0, finished: 0, violation: None };
     while let Some((id, state)) = queue.pop_front() {
-        if let Some(what) = state.violation() {
-            explored.violation = Some((what, trace_to(first, &parents, id)));
+        if let Some(description) = state.violation() {
+            explored.violation = Some((description, trace_to(initial, &parents, id)));
             break;
         }
         if state.is_finished() {
@@ -61,59 +61,59 @@ pub(super) fn explore<S: System>(first: &S, states_max: usize) -> Explored {
     if explored.violation.is_none()
         && let Some(stuck) = first_stuck(ids.len(), &steps, finished)
     {
-        let what = "from here the end cannot be reached".to_string();
-        explored.violation = Some((what, trace_to(first, &parents, stuck)));
+        let description = "no final state is reachable".to_string();
+        explored.violation = Some((description, trace_to(initial, &parents, stuck)));
     }
     explored
 }
 
 /// Returns the first state from which no final state is reachable.
 fn first_stuck(states: usize, steps: &[(u32, u32)], finished: Vec<usize>) -> Option<usize> {
-    let mut before: Vec<Vec<u32>> = vec![Vec::new(); states];
-    steps.iter().for_each(|(from, to)| before[*to as usize].push(*from));
-    let mut ends = vec![false; states];
-    finished.iter().for_each(|id| ends[*id] = true);
-    let mut open = finished;
-    while let Some(id) = open.pop() {
-        for from in before[id].iter().map(|from| *from as usize) {
-            if !std::mem::replace(&mut ends[from], true) {
-                open.push(from);
+    let mut predecessors: Vec<Vec<u32>> = vec![Vec::new(); states];
+    steps.iter().for_each(|(from, to)| predecessors[*to as usize].push(*from));
+    let mut can_finish = vec![false; states];
+    finished.iter().for_each(|id| can_finish[*id] = true);
+    let mut stack = finished;
+    while let Some(id) = stack.pop() {
+        for from in predecessors[id].iter().map(|from| *from as usize) {
+            if !std::mem::replace(&mut can_finish[from], true) {
+                stack.push(from);
             }
         }
     }
-    ends.iter().position(|ends| !ends)
+    can_finish.iter().position(|can_finish| !can_finish)
 }
 
 /// Reconstructs the trace to state `id` from the parent pointers.
-fn trace_to<S: System>(first: &S, parents: &[usize], id: usize) -> Vec<String> {
+fn trace_to<S: System>(initial: &S, parents: &[usize], id: usize) -> Vec<String> {
     let mut ids = vec![id];
     while let Some(id) = ids.last().copied().filter(|id| *id != 0) {
         ids.push(parents[id]);
     }
     ids.reverse();
     // State ids are assigned in exploration order, so a second search reproduces them.
-    let mut known = HashMap::from([(first.hash(), 0)]);
-    let mut queue = VecDeque::from([(0, first.clone())]);
-    let mut way = Vec::new();
-    let mut at = 0;
+    let mut known = HashMap::from([(initial.hash(), 0)]);
+    let mut queue = VecDeque::from([(0, initial.clone())]);
+    let mut trace = Vec::new();
+    let mut depth = 0;
     while let Some((id, state)) = queue.pop_front() {
-        let is_on_the_way = ids.get(at) == Some(&id);
-        for (what, next) in state.next() {
+        let is_on_path = ids.get(depth) == Some(&id);
+        for (label, next) in state.next() {
             let new = known.len();
             let to = *known.entry(next.hash()).or_insert(new);
-            if is_on_the_way && ids.get(at + 1) == Some(&to) && way.len() == at {
-                way.push(state.describe(what));
+            if is_on_path && ids.get(depth + 1) == Some(&to) && trace.len() == depth {
+                trace.push(state.describe(label));
             }
             if to == new {
                 queue.push_back((new, next));
             }
         }
-        if is_on_the_way {
-            at += 1;
-            if at + 1 == ids.len() {
+        if is_on_path {
+            depth += 1;
+            if depth + 1 == ids.len() {
                 break;
             }
         }
     }
-    way
+    trace
 }

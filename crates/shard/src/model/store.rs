@@ -45,8 +45,8 @@ enum Payload {
 wire!(enum Payload { 1 => Row { value }, 2 => Records { record, low } });
 
 impl Tiny {
-    pub(super) fn new(has_sums: bool) -> Self {
-        Self { has_sums, ..Self::default() }
+    pub(super) fn new(has_checksums: bool) -> Self {
+        Self { has_sums: has_checksums, ..Self::default() }
     }
 
     /// Returns the live incarnation's data.

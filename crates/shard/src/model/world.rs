@@ -126,9 +126,9 @@ const SLOT: Slot = match Slot::new(7) {
 /// The controller's log index at which the groups joined.
 const JOINED: u64 = 1;
 
-fn group(number: usize, is_founded: bool) -> GroupRef {
+fn group(number: usize, starts_unowned: bool) -> GroupRef {
     // The first group may predate the controller.
-    let joined = if number == 0 && !is_founded { 0 } else { JOINED };
+    let joined = if number == 0 && !starts_unowned { 0 } else { JOINED };
     GroupRef { id: GroupId(number as u32 + 1), joined }
 }
 
@@ -138,7 +138,7 @@ fn slots() -> SlotSet {
 
 impl World {
     /// Creates the initial state: two groups, with all slots either owned by group 1 or unowned.
-    pub(super) fn new(bounds: Bounds, has_sums: bool) -> Self {
+    pub(super) fn new(bounds: Bounds, has_checksums: bool) -> Self {
         let mut controller = match bounds.is_founded {
             true => Controller::new(),
             false => Controller::adopting(GroupId(1), Vec::new()),
@@ -151,10 +151,10 @@ impl World {
             true => OwnedSlots::new(group(0)),
             false => OwnedSlots::of_everything(group(0)),
         };
-        let replica = |holdings| {
+        let replica = |owned_slots| {
             let (known, seen) = (BTreeMap::new(), BTreeMap::new());
-            let data = Tiny::new(has_sums);
-            Shared::new(Replica { holdings, data, term: Term(1), known, seen })
+            let data = Tiny::new(has_checksums);
+            Shared::new(Replica { holdings: owned_slots, data, term: Term(1), known, seen })
         };
         Self {
             controller: Shared::new(controller),
@@ -179,10 +179,10 @@ impl World {
 
     fn with_ghost(&self, change: impl FnOnce(&mut Replica)) -> Self {
         let mut next = self.clone();
-        if let Some((_, ghost)) = &mut next.ghost {
-            let mut replica = Replica::clone(ghost);
+        if let Some((_, deposed)) = &mut next.ghost {
+            let mut replica = Replica::clone(deposed);
             change(&mut replica);
-            *ghost = Shared::new(replica);
+            *deposed = Shared::new(replica);
         }
         next
     }
@@ -192,8 +192,8 @@ impl World {
     }
 
     fn add(&mut self, message: Shared<Message>) {
-        let at = self.messages.partition_point(|other| other.hash < message.hash);
-        self.messages.insert(at, message);
+        let position = self.messages.partition_point(|other| other.hash < message.hash);
+        self.messages.insert(position, message);
     }
 
     /// Returns the state after sending `message`, or `None` if it is already in flight or the
@@ -223,8 +223,10 @@ impl World {
             }
         }
         if self.left.aborts > 0 {
-            for found in self.controller.moves().filter(|found| found.phase == Phase::Planned) {
-                let abort = Op::Abort { tag: found.tag, then: Then::Cancel, why: Why::Asked };
+            for migration in
+                self.controller.moves().filter(|migration| migration.phase == Phase::Planned)
+            {
+                let abort = Op::Abort { tag: migration.tag, then: Then::Cancel, why: Why::Asked };
                 if let Some(mut next) = self.sent(Message::Controller(abort)) {
                     next.left.aborts -= 1;
                     out.push((Label::Cancelling, next));
@@ -234,56 +236,63 @@ impl World {
     }
 
     /// Adds the transitions of a group's current or deposed leader.
-    fn leader(&self, number: usize, is_ghost: bool, out: &mut Vec<(Label, Self)>) {
-        let replica = self.replica(number, is_ghost);
-        let with = |change: &dyn Fn(&mut Replica)| match is_ghost {
+    fn leader(&self, number: usize, is_deposed: bool, out: &mut Vec<(Label, Self)>) {
+        let replica = self.replica(number, is_deposed);
+        let with = |change: &dyn Fn(&mut Replica)| match is_deposed {
             true => self.with_ghost(change),
             false => self.with_group(number, change),
         };
-        for found in self.controller.moves() {
-            let id = found.tag.id;
+        for migration in self.controller.moves() {
+            let id = migration.tag.id;
             if self.bounds.stale_answers {
                 let known = replica.known.get(&id);
                 let may_ask = known.is_none_or(|known| {
-                    known != found && matches!(self.step(replica, known, None, false), Step::Wait)
+                    known != migration
+                        && matches!(self.step(replica, known, None, false), Step::Wait)
                 });
-                if may_ask && self.step(replica, found, None, false) != Step::Over {
+                if may_ask && self.step(replica, migration, None, false) != Step::Over {
                     let change = |replica: &mut Replica| {
-                        replica.known.insert(id, found.clone());
+                        replica.known.insert(id, migration.clone());
                     };
-                    out.push((Label::Reads { by: number, is_ghost, id }, with(&change)));
+                    out.push((
+                        Label::Reads { by: number, is_ghost: is_deposed, id },
+                        with(&change),
+                    ));
                 }
             } else {
-                let status = self.status_at_target(number, found.tag);
-                self.steps(number, is_ghost, found, Some(&status), &with, out);
+                let status = self.status_at_target(number, migration.tag);
+                self.steps(number, is_deposed, migration, Some(&status), &with, out);
             }
         }
         for (id, known) in &replica.known {
-            self.steps(number, is_ghost, known, replica.seen.get(id), &with, out);
+            self.steps(number, is_deposed, known, replica.seen.get(id), &with, out);
         }
     }
 
     fn steps(
         &self,
         number: usize,
-        is_ghost: bool,
-        found: &Move,
+        is_deposed: bool,
+        migration: &Move,
         seen: Option<&ImportStatus>,
         with: &With<'_>,
         out: &mut Vec<(Label, Self)>,
     ) {
-        let replica = self.replica(number, is_ghost);
-        let id = found.tag.id;
-        let what = self.step(replica, found, seen, false);
-        if let Some(next) = self.execute_step(number, is_ghost, id, &what, with) {
-            out.push((Label::Steps { by: number, is_ghost, id, is_late: false }, next));
+        let replica = self.replica(number, is_deposed);
+        let id = migration.tag.id;
+        let step = self.step(replica, migration, seen, false);
+        if let Some(next) = self.execute_step(number, is_deposed, id, &step, with) {
+            out.push((Label::Steps { by: number, is_ghost: is_deposed, id, is_late: false }, next));
         }
-        if self.left.aborts > 0 && !is_ghost {
-            let late = self.step(replica, found, seen, true);
-            let next = (late != what).then(|| self.execute_step(number, false, id, &late, with));
+        if self.left.aborts > 0 && !is_deposed {
+            let late = self.step(replica, migration, seen, true);
+            let next = (late != step).then(|| self.execute_step(number, false, id, &late, with));
             if let Some(mut next) = next.flatten() {
                 next.left.aborts -= 1;
-                out.push((Label::Steps { by: number, is_ghost, id, is_late: true }, next));
+                out.push((
+                    Label::Steps { by: number, is_ghost: is_deposed, id, is_late: true },
+                    next,
+                ));
             }
         }
     }
@@ -291,19 +300,19 @@ impl World {
     fn step(
         &self,
         replica: &Replica,
-        found: &Move,
+        migration: &Move,
         seen: Option<&ImportStatus>,
         is_late: bool,
     ) -> Step {
-        if found.to == replica.holdings.group() {
-            return target_step(&replica.holdings, found);
+        if migration.to == replica.holdings.group() {
+            return target_step(&replica.holdings, migration);
         }
         let Ok(step) = source_step(&Source {
             holdings: &replica.holdings,
             data: &replica.data,
             term: replica.term,
             clock: LogTime(0),
-            found,
+            found: migration,
             target: seen,
             is_late,
             // The single key fits in 99 bytes, so without `rounds` the freeze is immediate even if
@@ -316,9 +325,9 @@ impl World {
         step
     }
 
-    fn replica(&self, number: usize, is_ghost: bool) -> &Replica {
+    fn replica(&self, number: usize, is_deposed: bool) -> &Replica {
         match &self.ghost {
-            Some((_, ghost)) if is_ghost => ghost,
+            Some((_, deposed)) if is_deposed => deposed,
             _ => &self.groups[number],
         }
     }
@@ -330,7 +339,7 @@ impl World {
     fn execute_step(
         &self,
         number: usize,
-        is_ghost: bool,
+        is_deposed: bool,
         id: MoveId,
         step: &Step,
         with: &With<'_>,
@@ -338,7 +347,7 @@ impl World {
         match step {
             // A deposed leader's proposals never commit, but its messages to other groups can take
             // effect.
-            Step::Propose(_) if is_ghost => None,
+            Step::Propose(_) if is_deposed => None,
             Step::Propose(command) => self.sent(Message::Group(command.clone())),
             Step::Send(command) => {
                 let forget = with(&|replica| {
@@ -366,14 +375,14 @@ impl World {
     }
 
     /// Adds the transitions that deliver a message, with and without duplication.
-    fn arrive(&self, at: usize, out: &mut Vec<(Label, Self)>) {
-        let message = self.messages[at].clone();
-        let mut taken = self.clone();
-        taken.messages.remove(at);
+    fn arrive(&self, position: usize, out: &mut Vec<(Label, Self)>) {
+        let message = self.messages[position].clone();
+        let mut remaining = self.clone();
+        remaining.messages.remove(position);
         let after = match &*message {
             Message::Group(command) => {
                 let number = usize::from(command.group.id == GroupId(2));
-                taken.with_group(number, |replica| {
+                remaining.with_group(number, |replica| {
                     let entry = Entry {
                         index: crate::SourceData::applied(&replica.data),
                         time: LogTime(0),
@@ -387,7 +396,7 @@ impl World {
                 let command = Command { stamp: LogTime(0), session: None, op: op.clone() };
                 let mut controller = Controller::clone(&self.controller);
                 controller.apply(index, &command);
-                let mut next = taken;
+                let mut next = remaining;
                 if controller != *self.controller {
                     next.index = index.0;
                     next.controller = Shared::new(controller);
@@ -396,14 +405,14 @@ impl World {
             }
         };
         if self.left.copies > 0 {
-            let mut twice = after.clone();
-            twice.left.copies -= 1;
-            if !twice.has(&message) {
-                twice.add(message.clone());
-                out.push((Label::Arrives { at, again: true }, twice));
+            let mut duplicated = after.clone();
+            duplicated.left.copies -= 1;
+            if !duplicated.has(&message) {
+                duplicated.add(message.clone());
+                out.push((Label::Arrives { at: position, again: true }, duplicated));
             }
         }
-        out.push((Label::Arrives { at, again: false }, after));
+        out.push((Label::Arrives { at: position, again: false }, after));
     }
 
     /// Adds the transitions that deliver an increment to a group: either the pending request or a
@@ -424,8 +433,8 @@ impl World {
     }
 }
 
-fn ghost_of(is_ghost: bool) -> &'static str {
-    if is_ghost { "the deposed leader of " } else { "" }
+fn ghost_of(is_deposed: bool) -> &'static str {
+    if is_deposed { "the deposed leader of " } else { "" }
 }
 
 fn request(number: u64, op: Op) -> Command {
@@ -451,25 +460,25 @@ impl System for World {
     fn describe(&self, label: Label) -> String {
         let message = |at: usize| self.messages.get(at).map_or(String::new(), |m| m.to_string());
         match label {
-            Label::Planned => "a move is planned".into(),
-            Label::Cancelling => "somebody asks to cancel it".into(),
-            Label::Reads { by, is_ghost, id } => {
-                format!("{}{} reads {id:?} at the controller", ghost_of(is_ghost), by + 1)
+            Label::Planned => "a migration is planned".into(),
+            Label::Cancelling => "an operator requests cancellation".into(),
+            Label::Reads { by, is_ghost: is_deposed, id } => {
+                format!("{}{} reads {id:?} at the controller", ghost_of(is_deposed), by + 1)
             }
-            Label::Steps { by, is_ghost, id, is_late } => {
-                let replica = self.replica(by, is_ghost);
-                let fresh = self.controller.moves().find(|found| found.tag.id == id);
-                let found = replica.known.get(&id).or(fresh);
-                let what = found.map(|found| {
-                    let status = self.status_at_target(by, found.tag);
+            Label::Steps { by, is_ghost: is_deposed, id, is_late } => {
+                let replica = self.replica(by, is_deposed);
+                let fresh = self.controller.moves().find(|migration| migration.tag.id == id);
+                let migration = replica.known.get(&id).or(fresh);
+                let step = migration.map(|migration| {
+                    let status = self.status_at_target(by, migration.tag);
                     let fresh = (!self.bounds.stale_answers).then_some(&status);
-                    self.step(replica, found, replica.seen.get(&id).or(fresh), is_late)
+                    self.step(replica, migration, replica.seen.get(&id).or(fresh), is_late)
                 });
-                format!("{}{}: {what:?}", ghost_of(is_ghost), by + 1)
+                format!("{}{}: {step:?}", ghost_of(is_deposed), by + 1)
             }
-            Label::Arrives { at, again: false } => format!("arrives: {}", message(at)),
+            Label::Arrives { at, again: false } => format!("delivered: {}", message(at)),
             Label::Arrives { at, again: true } => {
-                format!("arrives, not the last time: {}", message(at))
+                format!("delivered and duplicated: {}", message(at))
             }
             Label::Increment { to, seq, is_answered: true } => {
                 format!("increment {seq} arrives at {} and is answered", to + 1)
@@ -477,9 +486,9 @@ impl System for World {
             Label::Increment { to, seq, is_answered: false } => {
                 format!("increment {seq} arrives at {}, the answer is lost", to + 1)
             }
-            Label::Deletes { by } => format!("{} deletes what is dead", by + 1),
-            Label::NewLeader { of } => format!("{} has another leader", of + 1),
-            Label::GhostHears => "the deposed leader hears that it is one".into(),
+            Label::Deletes { by } => format!("{} collects garbage", by + 1),
+            Label::NewLeader { of } => format!("{} elects a new leader", of + 1),
+            Label::GhostHears => "the deposed leader steps down".into(),
         }
     }
 
@@ -488,7 +497,7 @@ impl System for World {
         self.controller.hash.hash(&mut hasher);
         self.index.hash(&mut hasher);
         self.groups.each_ref().map(|group| group.hash).hash(&mut hasher);
-        self.ghost.as_ref().map(|(number, ghost)| (*number, ghost.hash)).hash(&mut hasher);
+        self.ghost.as_ref().map(|(number, deposed)| (*number, deposed.hash)).hash(&mut hasher);
         self.messages.iter().for_each(|message| message.hash.hash(&mut hasher));
         (self.messages.len(), self.waits_for, self.left, self.wrong).hash(&mut hasher);
         hasher.finish()
@@ -520,8 +529,8 @@ impl System for World {
             let next = Self { ghost: None, ..self.clone() };
             out.push((Label::GhostHears, next));
         }
-        for at in 0..self.messages.len() {
-            self.arrive(at, &mut out);
+        for position in 0..self.messages.len() {
+            self.arrive(position, &mut out);
         }
         out
     }
@@ -541,23 +550,24 @@ impl System for World {
             }
             let value = self.groups[owner].data.content().value;
             let acknowledged = self.waits_for - 1;
-            let asked_for = self.waits_for.min(self.bounds.increments);
+            let requested = self.waits_for.min(self.bounds.increments);
             if value < acknowledged {
-                return Some(format!("{acknowledged} increments acknowledged, {value} there"));
+                return Some(format!("{acknowledged} increments acknowledged, {value} applied"));
             }
-            if value > asked_for {
-                return Some(format!("{asked_for} increments asked for, {value} there"));
+            if value > requested {
+                return Some(format!("{requested} increments requested, {value} applied"));
             }
         }
         let mut imports = self.groups.iter().flat_map(|group| group.holdings.imports());
         let differ = |stage| stage == ImportStage::Failed { why: Why::SumsDiffer };
-        imports.any(|import| differ(import.stage)).then(|| "the sums differ".to_string())
+        imports.any(|import| differ(import.stage)).then(|| "checksum mismatch".to_string())
     }
 
     fn is_finished(&self) -> bool {
         let is_idle = |group: &Shared<Replica>| {
-            let holdings = &group.holdings;
-            holdings.exports().len() + holdings.imports().len() == 0 && group.data.dead.is_empty()
+            let owned_slots = &group.holdings;
+            owned_slots.exports().len() + owned_slots.imports().len() == 0
+                && group.data.dead.is_empty()
         };
         self.waits_for > self.bounds.increments
             && self.messages.is_empty()
@@ -575,6 +585,6 @@ impl Replica {
         self.known.clear();
         self.seen.clear();
         let bytes = self.holdings.to_bytes();
-        self.holdings = OwnedSlots::from_bytes(&bytes).expect("the bytes of a state are a state");
+        self.holdings = OwnedSlots::from_bytes(&bytes).expect("the state round-trips");
     }
 }

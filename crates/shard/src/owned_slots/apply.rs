@@ -4,7 +4,7 @@ use kontiki_types::{Index, LogTime};
 
 use super::command::{Cursor, GroupCommand, GroupOp, ImportStage, Place, Reached, Verdict, Void};
 use super::data::{Dead, SlotData};
-use super::{Export, Frozen, Import, Mark, OwnedSlots, SKEW_MAX_MS, Stage};
+use super::{Export, Fence, Frozen, Import, OwnedSlots, SKEW_MAX_MS, Stage};
 use crate::controller::{Aborted, Committed, Why};
 use crate::injection::{InjectedBug, injected};
 use crate::{SlotIncarnation, SlotSet, Sums, Tag};
@@ -36,29 +36,31 @@ impl OwnedSlots {
         let applied = match &command.op {
             GroupOp::ExportOpen { slots } => self.export_open(entry, tag, slots, data),
             GroupOp::Freeze => self.freeze(entry, tag, data),
-            GroupOp::Unfreeze { cites, slots } => self.unfreeze(tag, *cites, slots, data),
-            GroupOp::Drop { cites } => self.drop_slots(tag, *cites, data),
+            GroupOp::Unfreeze { cites: proof, slots } => self.unfreeze(tag, *proof, slots, data),
+            GroupOp::Drop { cites: proof } => self.drop_slots(tag, *proof, data),
             GroupOp::ImportOpen { slots, incarnation } => {
                 self.import_open(tag, slots, *incarnation, data)
             }
-            GroupOp::Chunk { place, reached, payload, checksum } => {
+            GroupOp::Chunk { place: position, reached: progress, payload, checksum } => {
                 if crc32c::crc32c(payload) == *checksum {
-                    self.chunk(tag, *place, reached, payload, data)
+                    self.chunk(tag, *position, progress, payload, data)
                 } else {
                     Err(Void::Damaged)
                 }
             }
-            GroupOp::ImportComplete { place, sums, frozen_at, sent_at } => {
+            GroupOp::ImportComplete { place: position, sums, frozen_at, sent_at } => {
                 let skew = entry.time.0.saturating_sub(sent_at.0);
-                self.complete(tag, *place, *sums, *frozen_at, skew, data)
+                self.complete(tag, *position, *sums, *frozen_at, skew, data)
             }
-            GroupOp::Activate { cites, slots, incarnation, is_founding }
+            GroupOp::Activate { cites: proof, slots, incarnation, is_founding }
                 if *is_founding || self.accepts_stale_activation(tag, slots) =>
             {
-                self.found(tag, *cites, slots, *incarnation, data)
+                self.found(tag, *proof, slots, *incarnation, data)
             }
-            GroupOp::Activate { cites, slots, .. } => self.activate(tag, *cites, slots, data),
-            GroupOp::Discard { cites, slots } => self.discard(tag, *cites, slots, data),
+            GroupOp::Activate { cites: proof, slots, .. } => {
+                self.activate(tag, *proof, slots, data)
+            }
+            GroupOp::Discard { cites: proof, slots } => self.discard(tag, *proof, slots, data),
         };
         applied.map_or_else(Verdict::Void, |()| Verdict::Done)
     }
@@ -78,7 +80,7 @@ impl OwnedSlots {
         if !self.serves_all(slots) || self.exports.values().any(overlaps) {
             return Err(Void::NotReady);
         }
-        self.mark(slots, Mark { tag, is_closed: false });
+        self.mark(slots, Fence { tag, is_closed: false });
         data.track(slots);
         let export = Export { tag, slots: slots.clone(), opened: entry.index, frozen: None };
         self.exports.insert(tag.id, export);
@@ -107,12 +109,12 @@ impl OwnedSlots {
     fn unfreeze<D: SlotData>(
         &mut self,
         tag: Tag,
-        cites: Aborted,
+        proof: Aborted,
         slots: &SlotSet,
         data: &mut D,
     ) -> Applied {
         let open = self.exports.get(&tag.id).filter(|export| export.tag <= tag).cloned();
-        self.close_aborted(tag, cites, slots, open.is_some())?;
+        self.close_aborted(tag, proof, slots, open.is_some())?;
         if let Some(export) = open {
             self.exports.remove(&tag.id);
             self.set_stage(&export.slots, |stage| match stage {
@@ -127,8 +129,8 @@ impl OwnedSlots {
         Ok(())
     }
 
-    fn drop_slots<D: SlotData>(&mut self, tag: Tag, cites: Committed, data: &mut D) -> Applied {
-        if !cites.is_of(tag) {
+    fn drop_slots<D: SlotData>(&mut self, tag: Tag, proof: Committed, data: &mut D) -> Applied {
+        if !proof.is_of(tag) {
             return Err(Void::NotCited);
         }
         let export = self.exports.get(&tag.id).filter(|export| export.tag == tag);
@@ -139,15 +141,15 @@ impl OwnedSlots {
         self.exports.remove(&tag.id);
         data.untrack(&export.slots);
         let frozen: Vec<_> = self.slots.within(&export.slots).collect();
-        for (first, last, hold) in frozen {
-            if let Stage::Frozen { incarnation } = hold.stage {
+        for (first, last, state) in frozen {
+            if let Stage::Frozen { incarnation } = state.stage {
                 let mut slots = SlotSet::empty();
                 slots.push(first, last);
                 data.retire(&Dead::new(slots, incarnation));
             }
         }
         self.set_stage(&export.slots, |_| Stage::Away);
-        self.mark(&export.slots, Mark { tag, is_closed: true });
+        self.mark(&export.slots, Fence { tag, is_closed: true });
         Ok(())
     }
 
@@ -159,11 +161,11 @@ impl OwnedSlots {
         data: &mut D,
     ) -> Applied {
         self.check_new(tag, slots)?;
-        if !self.slots.within(slots).all(|(_, _, hold)| matches!(hold.stage, Stage::Away)) {
+        if !self.slots.within(slots).all(|(_, _, state)| matches!(state.stage, Stage::Away)) {
             return Err(Void::NotReady);
         }
         self.discard_imports(slots, data);
-        self.mark(slots, Mark { tag, is_closed: false });
+        self.mark(slots, Fence { tag, is_closed: false });
         data.open(slots, incarnation);
         let import = Import {
             tag,
@@ -181,13 +183,13 @@ impl OwnedSlots {
     fn chunk<D: SlotData>(
         &mut self,
         tag: Tag,
-        place: Place,
-        reached: &Reached,
+        position: Place,
+        progress: &Reached,
         payload: &[u8],
         data: &mut D,
     ) -> Applied {
-        let import = self.take_place(tag, place)?;
-        import.reached = reached.clone();
+        let import = self.take_place(tag, position)?;
+        import.reached = progress.clone();
         if data.stage(&import.slots, import.incarnation, payload).is_err() {
             import.stage = ImportStage::Failed { why: Why::Unreadable };
         }
@@ -197,19 +199,19 @@ impl OwnedSlots {
     fn complete<D: SlotData>(
         &mut self,
         tag: Tag,
-        place: Place,
+        position: Place,
         sent: Sums,
         frozen_at: LogTime,
         skew: u64,
         data: &D,
     ) -> Applied {
-        let import = self.take_place(tag, place)?;
-        let mut found = data.sums(&import.slots, import.incarnation);
+        let import = self.take_place(tag, position)?;
+        let mut staged = data.sums(&import.slots, import.incarnation);
         if injected(InjectedBug::RecordsLeftBehind) {
-            found.records = sent.records;
+            staged.records = sent.records;
         }
         import.frozen_at = frozen_at;
-        import.stage = if found != sent {
+        import.stage = if staged != sent {
             ImportStage::Failed { why: Why::SumsDiffer }
         } else if skew > SKEW_MAX_MS {
             ImportStage::Failed { why: Why::Skew { millis: skew } }
@@ -219,30 +221,30 @@ impl OwnedSlots {
         Ok(())
     }
 
-    /// Advances the attempt's open import past `place`, which must be the next chunk in its
+    /// Advances the attempt's open import past `position`, which must be the next chunk in its
     /// sequence or start a later sequence.
-    fn take_place(&mut self, tag: Tag, place: Place) -> Result<&mut Import, Void> {
+    fn take_place(&mut self, tag: Tag, position: Place) -> Result<&mut Import, Void> {
         let import = self.imports.get_mut(&tag.id).filter(|import| import.tag == tag);
         let import = import.ok_or(Void::Old)?;
         if import.stage != ImportStage::Open {
             return Err(Void::Already);
         }
-        let begins = place.is_first() && place > import.next;
-        if !begins && place != import.next && !injected(InjectedBug::ChunksOutOfOrder) {
+        let starts_sequence = position.is_first() && position > import.next;
+        if !starts_sequence && position != import.next && !injected(InjectedBug::ChunksOutOfOrder) {
             return Err(Void::OutOfSequence);
         }
-        import.next = Place { number: place.number + 1, ..place };
+        import.next = Place { number: position.number + 1, ..position };
         Ok(import)
     }
 
     fn activate<D: SlotData>(
         &mut self,
         tag: Tag,
-        cites: Committed,
+        proof: Committed,
         slots: &SlotSet,
         data: &mut D,
     ) -> Applied {
-        if !cites.is_of(tag) {
+        if !proof.is_of(tag) {
             return Err(Void::NotCited);
         }
         let import = self.imports.get(&tag.id).filter(|import| import.tag == tag);
@@ -259,12 +261,12 @@ impl OwnedSlots {
     fn found<D: SlotData>(
         &mut self,
         tag: Tag,
-        cites: Committed,
+        proof: Committed,
         slots: &SlotSet,
         incarnation: SlotIncarnation,
         data: &mut D,
     ) -> Applied {
-        if !cites.is_of(tag) {
+        if !proof.is_of(tag) {
             return Err(Void::NotCited);
         }
         self.check_new(tag, slots)?;
@@ -283,19 +285,19 @@ impl OwnedSlots {
         data: &mut D,
     ) {
         self.set_stage(slots, |_| Stage::Serving { incarnation });
-        self.mark(slots, Mark { tag, is_closed: true });
+        self.mark(slots, Fence { tag, is_closed: true });
         data.activate(slots, incarnation, time);
     }
 
     fn discard<D: SlotData>(
         &mut self,
         tag: Tag,
-        cites: Aborted,
+        proof: Aborted,
         slots: &SlotSet,
         data: &mut D,
     ) -> Applied {
         let open = self.imports.get(&tag.id).filter(|import| import.tag <= tag).cloned();
-        self.close_aborted(tag, cites, slots, open.is_some())?;
+        self.close_aborted(tag, proof, slots, open.is_some())?;
         if let Some(import) = open {
             self.imports.remove(&tag.id);
             data.retire(&Dead::new(import.slots, import.incarnation));
@@ -307,17 +309,17 @@ impl OwnedSlots {
     fn close_aborted(
         &mut self,
         tag: Tag,
-        cites: Aborted,
+        proof: Aborted,
         slots: &SlotSet,
         is_open: bool,
     ) -> Applied {
-        if !cites.is_of(tag) {
+        if !proof.is_of(tag) {
             return Err(Void::NotCited);
         }
         if !is_open && self.is_closed(tag, slots) {
             return Err(Void::Already);
         }
-        self.mark(slots, Mark { tag, is_closed: true });
+        self.mark(slots, Fence { tag, is_closed: true });
         Ok(())
     }
 
@@ -334,14 +336,14 @@ impl OwnedSlots {
 
     /// Returns whether an injected bug accepts this activation of an earlier incarnation.
     fn accepts_stale_activation(&self, tag: Tag, slots: &SlotSet) -> bool {
-        let mut holds = self.slots.within(slots);
-        injected(InjectedBug::TagsForgotten) && holds.any(|(_, _, hold)| hold.mark.tag > tag)
+        let mut states = self.slots.within(slots);
+        injected(InjectedBug::TagsForgotten) && states.any(|(_, _, state)| state.mark.tag > tag)
     }
 
     /// Checks that `tag` is newer than every attempt seen for `slots`.
     fn check_new(&self, tag: Tag, slots: &SlotSet) -> Applied {
-        let open = Mark { tag, is_closed: false };
-        let marks = || self.slots.within(slots).map(|(_, _, hold)| hold.mark);
+        let open = Fence { tag, is_closed: false };
+        let marks = || self.slots.within(slots).map(|(_, _, state)| state.mark);
         if marks().all(|mark| mark == open) {
             return Err(Void::Already);
         }
@@ -349,11 +351,11 @@ impl OwnedSlots {
         if is_new { Ok(()) } else { Err(Void::Old) }
     }
 
-    fn mark(&mut self, slots: &SlotSet, mark: Mark) {
-        self.slots.change(slots, |hold| super::Hold { mark: hold.mark.max(mark), ..hold });
+    fn mark(&mut self, slots: &SlotSet, mark: Fence) {
+        self.slots.change(slots, |state| super::SlotState { mark: state.mark.max(mark), ..state });
     }
 
     fn set_stage(&mut self, slots: &SlotSet, stage: impl Fn(Stage) -> Stage) {
-        self.slots.change(slots, |hold| super::Hold { stage: stage(hold.stage), ..hold });
+        self.slots.change(slots, |state| super::SlotState { stage: stage(state.stage), ..state });
     }
 }

@@ -252,17 +252,17 @@ impl Wire for Verdict {
     fn put(&self, out: &mut Vec<u8>) {
         match self {
             Self::Done => out.push(1),
-            Self::Void(why) => {
+            Self::Void(reason) => {
                 out.push(2);
-                why.put(out);
+                reason.put(out);
             }
         }
     }
 
-    fn take(from: &mut Reader<'_>) -> Result<Self, BadBytes> {
-        match from.u8()? {
+    fn take(reader: &mut Reader<'_>) -> Result<Self, BadBytes> {
+        match reader.u8()? {
             1 => Ok(Self::Done),
-            2 => Void::take(from).map(Self::Void),
+            2 => Void::take(reader).map(Self::Void),
             kind => Err(BadBytes::Kind(kind)),
         }
     }

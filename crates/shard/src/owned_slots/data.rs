@@ -64,7 +64,7 @@ pub trait SlotData {
 
 /// A chunk payload that cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a chunk that cannot be read")]
+#[error("cannot decode the chunk")]
 pub struct BadPayload;
 
 /// Garbage rows: one incarnation of a set of slots (rule "slot incarnations").

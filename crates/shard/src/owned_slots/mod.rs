@@ -59,15 +59,15 @@ enum Stage {
 
 /// A slot's fence: its latest attempt, and whether this group has closed it. Never decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-struct Mark {
+struct Fence {
     tag: Tag,
     is_closed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Hold {
+struct SlotState {
     stage: Stage,
-    mark: Mark,
+    mark: Fence,
 }
 
 /// An outgoing migration.
@@ -135,9 +135,9 @@ impl ImportStatus {
     /// Optimistically counts a sent chunk as received, for pipelining. Returns whether `sent` is a
     /// chunk.
     pub fn expect(&mut self, sent: &GroupCommand) -> bool {
-        let GroupOp::Chunk { place, reached, .. } = &sent.op else { return false };
+        let GroupOp::Chunk { place: position, reached, .. } = &sent.op else { return false };
         if let Some(import) = &mut self.import {
-            import.next = Place { number: place.number + 1, ..*place };
+            import.next = Place { number: position.number + 1, ..*position };
             import.reached = reached.clone();
         }
         true
@@ -161,7 +161,7 @@ pub struct ImportProgress {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct OwnedSlots {
     group: GroupRef,
-    slots: Runs<Hold>,
+    slots: Runs<SlotState>,
     exports: BTreeMap<MoveId, Export>,
     imports: BTreeMap<MoveId, Import>,
     /// The node that bootstraps the controller, if this group predates it.
@@ -169,8 +169,8 @@ pub struct OwnedSlots {
 }
 
 wire!(enum Stage { 1 => Away {}, 2 => Serving { incarnation }, 3 => Frozen { incarnation } });
-wire!(struct Mark { tag, is_closed });
-wire!(struct Hold { stage, mark });
+wire!(struct Fence { tag, is_closed });
+wire!(struct SlotState { stage, mark });
 wire!(struct Export { tag, slots, opened, frozen });
 wire!(struct Frozen { at, time });
 wire!(struct Import { tag, slots, incarnation, next, reached, stage, frozen_at });
@@ -181,10 +181,10 @@ wire!(struct OwnedSlots { group, slots, exports, imports, controller });
 impl OwnedSlots {
     /// Creates the state of a group with no slots.
     pub fn new(group: GroupRef) -> Self {
-        let hold = Hold { stage: Stage::Away, mark: Mark::default() };
+        let state = SlotState { stage: Stage::Away, mark: Fence::default() };
         Self {
             group,
-            slots: Runs::filled(hold),
+            slots: Runs::filled(state),
             exports: BTreeMap::new(),
             imports: BTreeMap::new(),
             controller: None,
@@ -194,8 +194,8 @@ impl OwnedSlots {
     /// Creates the state of an unsharded store's group, which serves all slots under incarnation 0.
     pub fn of_everything(group: GroupRef) -> Self {
         let incarnation = SlotIncarnation(0);
-        let hold = Hold { stage: Stage::Serving { incarnation }, mark: Mark::default() };
-        Self { slots: Runs::filled(hold), ..Self::new(group) }
+        let state = SlotState { stage: Stage::Serving { incarnation }, mark: Fence::default() };
+        Self { slots: Runs::filled(state), ..Self::new(group) }
     }
 
     /// Creates the same state as [`OwnedSlots::of_everything`], and designates the node that
@@ -213,10 +213,12 @@ impl OwnedSlots {
     /// Creates the state of a group bootstrapped with the controller, which serves `slots` under
     /// incarnation 0.
     pub fn founding(group: GroupRef, slots: &SlotSet) -> Self {
-        let mut holdings = Self::new(group);
+        let mut owned_slots = Self::new(group);
         let incarnation = SlotIncarnation(0);
-        holdings.slots.change(slots, |hold| Hold { stage: Stage::Serving { incarnation }, ..hold });
-        holdings
+        owned_slots
+            .slots
+            .change(slots, |state| SlotState { stage: Stage::Serving { incarnation }, ..state });
+        owned_slots
     }
 
     /// Returns the group's id and generation.
@@ -244,7 +246,7 @@ impl OwnedSlots {
 
     /// Returns the slots that this group serves.
     pub fn serving(&self) -> SlotSet {
-        self.slots.select(|hold| matches!(hold.stage, Stage::Serving { .. }))
+        self.slots.select(|state| matches!(state.stage, Stage::Serving { .. }))
     }
 
     /// Returns the exports, ordered by migration id.
@@ -280,13 +282,13 @@ impl OwnedSlots {
 
     /// Returns whether this attempt and all earlier ones are fenced for `slots`.
     pub fn is_closed(&self, tag: Tag, slots: &SlotSet) -> bool {
-        let closed = Mark { tag, is_closed: true };
-        self.slots.within(slots).all(|(_, _, hold)| hold.mark >= closed)
+        let closed = Fence { tag, is_closed: true };
+        self.slots.within(slots).all(|(_, _, state)| state.mark >= closed)
     }
 
     /// Returns whether this group serves all of `slots`.
     pub(crate) fn serves_all(&self, slots: &SlotSet) -> bool {
-        self.slots.within(slots).all(|(_, _, hold)| matches!(hold.stage, Stage::Serving { .. }))
+        self.slots.within(slots).all(|(_, _, state)| matches!(state.stage, Stage::Serving { .. }))
     }
 
     /// Encodes the state, with a version and a checksum.
@@ -305,7 +307,7 @@ impl OwnedSlots {
         if exports && imports {
             Ok(state)
         } else {
-            Err(BadBytes::Broken("a group's holdings that do not hold together"))
+            Err(BadBytes::Broken("inconsistent slot ownership state"))
         }
     }
 }

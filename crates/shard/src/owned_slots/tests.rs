@@ -71,7 +71,7 @@ impl Scene {
 
     fn found(&self) -> Move {
         match self.controller.answer(MoveId(1)) {
-            MoveAnswer::UnderWay(found) => found,
+            MoveAnswer::UnderWay(migration) => migration,
             other => panic!("{other:?}"),
         }
     }
@@ -130,188 +130,191 @@ fn complete(term: u64, number: u64, sent_at: u64) -> GroupOp {
 const VOID: fn(Void) -> Verdict = Verdict::Void;
 
 #[test]
-fn a_slot_is_served_frozen_and_gone_as_its_log_says() {
-    let mut scene = Scene::new();
-    scene.open();
-    assert_eq!(scene.source.gate(slot(7)), Gate::Open);
-    assert_eq!(scene.at_source(GroupOp::Freeze), Verdict::Done);
-    assert_eq!(scene.at_source(GroupOp::Freeze), VOID(Void::Already));
-    assert_eq!(scene.source.gate(slot(7)), Gate::Wait);
-    assert_eq!(scene.source.gate(slot(4)), Gate::Open);
-    assert_eq!(scene.at_target(chunk(1, 0)), Verdict::Done);
-    assert_eq!(scene.at_target(complete(1, 1, 450)), Verdict::Done);
-    assert_eq!(scene.target.gate(slot(7)), Gate::Away);
-    let tag = scene.found().tag;
-    scene.decide(Op::Commit { tag });
-    let found = scene.found();
-    let cites = found.committed().unwrap();
-    let Move { slots, incarnation, .. } = found;
-    let activate = GroupOp::Activate { cites, slots, incarnation, is_founding: false };
-    assert_eq!(scene.at_target(activate.clone()), Verdict::Done);
-    assert_eq!(scene.target.gate(slot(7)), Gate::Open);
-    assert_eq!(scene.target.incarnation(slot(7)), Some(SlotIncarnation(4)));
+fn slot_is_served_frozen_then_dropped() {
+    let mut fixture = Scene::new();
+    fixture.open();
+    assert_eq!(fixture.source.gate(slot(7)), Gate::Open);
+    assert_eq!(fixture.at_source(GroupOp::Freeze), Verdict::Done);
+    assert_eq!(fixture.at_source(GroupOp::Freeze), VOID(Void::Already));
+    assert_eq!(fixture.source.gate(slot(7)), Gate::Wait);
+    assert_eq!(fixture.source.gate(slot(4)), Gate::Open);
+    assert_eq!(fixture.at_target(chunk(1, 0)), Verdict::Done);
+    assert_eq!(fixture.at_target(complete(1, 1, 450)), Verdict::Done);
+    assert_eq!(fixture.target.gate(slot(7)), Gate::Away);
+    let tag = fixture.found().tag;
+    fixture.decide(Op::Commit { tag });
+    let migration = fixture.found();
+    let proof = migration.committed().unwrap();
+    let Move { slots, incarnation, .. } = migration;
+    let activate = GroupOp::Activate { cites: proof, slots, incarnation, is_founding: false };
+    assert_eq!(fixture.at_target(activate.clone()), Verdict::Done);
+    assert_eq!(fixture.target.gate(slot(7)), Gate::Open);
+    assert_eq!(fixture.target.incarnation(slot(7)), Some(SlotIncarnation(4)));
     // The target's log time advances to at least that of the freeze.
-    assert_eq!(scene.target_data.activated, Some(LogTime(400)));
-    assert_eq!(scene.at_target(activate), VOID(Void::Old));
-    assert_eq!(scene.at_source(GroupOp::Drop { cites }), Verdict::Done);
-    assert_eq!(scene.source.gate(slot(7)), Gate::Away);
-    let [dead] = &scene.source_data.dead[..] else { panic!() };
+    assert_eq!(fixture.target_data.activated, Some(LogTime(400)));
+    assert_eq!(fixture.at_target(activate), VOID(Void::Old));
+    assert_eq!(fixture.at_source(GroupOp::Drop { cites: proof }), Verdict::Done);
+    assert_eq!(fixture.source.gate(slot(7)), Gate::Away);
+    let [dead] = &fixture.source_data.dead[..] else { panic!() };
     assert!(dead.covers(SlotIncarnation(0)) && !dead.covers(incarnation));
-    assert!(scene.source.is_closed(tag, dead.slots()));
+    assert!(fixture.source.is_closed(tag, dead.slots()));
 }
 
 #[test]
-fn what_is_meant_for_another_life_of_the_group_has_no_effect() {
-    let mut scene = Scene::new();
-    let other = GroupRef { joined: 1, ..scene.source.group() };
-    let found = scene.found();
-    let op = GroupOp::ExportOpen { slots: found.slots };
-    let command = GroupCommand { group: other, tag: found.tag, op };
-    let verdict = scene.source.apply(entry(0), &command, &mut scene.source_data);
+fn ignores_other_group_generation() {
+    let mut fixture = Scene::new();
+    let other = GroupRef { joined: 1, ..fixture.source.group() };
+    let migration = fixture.found();
+    let op = GroupOp::ExportOpen { slots: migration.slots };
+    let command = GroupCommand { group: other, tag: migration.tag, op };
+    let verdict = fixture.source.apply(entry(0), &command, &mut fixture.source_data);
     assert_eq!(verdict, VOID(Void::OtherGroup));
 }
 
 #[test]
-fn an_earlier_attempt_has_no_effect_after_a_later_one() {
-    let mut scene = Scene::new();
-    let first = scene.found();
-    scene.open();
-    scene.decide(Op::Abort { tag: first.tag, then: Then::Retry, why: Why::Late });
-    let second = scene.found();
-    let cites = second.aborted().unwrap();
+fn later_attempt_fences_earlier() {
+    let mut fixture = Scene::new();
+    let first = fixture.found();
+    fixture.open();
+    fixture.decide(Op::Abort { tag: first.tag, then: Then::Retry, why: Why::Late });
+    let second = fixture.found();
+    let proof = second.aborted().unwrap();
     // The second attempt waits until the first is closed.
     let open = GroupOp::ExportOpen { slots: first.slots.clone() };
-    assert_eq!(scene.at_source(open.clone()), VOID(Void::NotReady));
-    let group = scene.source.group();
-    let unfreeze = GroupOp::Unfreeze { cites, slots: first.slots.clone() };
+    assert_eq!(fixture.at_source(open.clone()), VOID(Void::NotReady));
+    let group = fixture.source.group();
+    let unfreeze = GroupOp::Unfreeze { cites: proof, slots: first.slots.clone() };
     let close = GroupCommand { group, tag: first.tag, op: unfreeze.clone() };
-    let verdict = scene.source.apply(entry(0), &close, &mut scene.source_data);
+    let verdict = fixture.source.apply(entry(0), &close, &mut fixture.source_data);
     assert_eq!(verdict, Verdict::Done);
     // The abort proof does not cover the second attempt.
-    assert_eq!(scene.at_source(unfreeze), VOID(Void::NotCited));
-    assert_eq!(scene.at_source(open.clone()), Verdict::Done);
+    assert_eq!(fixture.at_source(unfreeze), VOID(Void::NotCited));
+    assert_eq!(fixture.at_source(open.clone()), Verdict::Done);
     let late = GroupCommand { group, tag: first.tag, op: open };
-    assert_eq!(scene.source.apply(entry(0), &late, &mut scene.source_data), VOID(Void::Old));
+    assert_eq!(fixture.source.apply(entry(0), &late, &mut fixture.source_data), VOID(Void::Old));
     // At the target, the later attempt supersedes the earlier one and retires its rows.
     let Move { slots, incarnation, .. } = second;
-    assert_eq!(scene.at_target(GroupOp::ImportOpen { slots, incarnation }), Verdict::Done);
-    assert!(scene.target_data.dead[0].covers(first.incarnation));
-    let late = GroupCommand { group: scene.target.group(), tag: first.tag, op: chunk(1, 0) };
-    assert_eq!(scene.target.apply(entry(0), &late, &mut scene.target_data), VOID(Void::Old));
+    assert_eq!(fixture.at_target(GroupOp::ImportOpen { slots, incarnation }), Verdict::Done);
+    assert!(fixture.target_data.dead[0].covers(first.incarnation));
+    let late = GroupCommand { group: fixture.target.group(), tag: first.tag, op: chunk(1, 0) };
+    assert_eq!(fixture.target.apply(entry(0), &late, &mut fixture.target_data), VOID(Void::Old));
 }
 
 #[test]
-fn chunks_are_taken_in_sequence_and_a_later_leader_begins_another() {
-    let mut scene = Scene::new();
-    scene.open();
-    assert_eq!(scene.at_target(chunk(3, 1)), VOID(Void::OutOfSequence));
-    assert_eq!(scene.at_target(chunk(3, 0)), Verdict::Done);
-    assert_eq!(scene.at_target(chunk(3, 0)), VOID(Void::OutOfSequence));
-    assert_eq!(scene.at_target(chunk(3, 1)), Verdict::Done);
-    assert_eq!(scene.at_target(chunk(5, 2)), VOID(Void::OutOfSequence));
-    assert_eq!(scene.at_target(chunk(5, 0)), Verdict::Done);
-    assert_eq!(scene.at_target(chunk(3, 2)), VOID(Void::OutOfSequence));
-    assert_eq!(scene.target_data.staged, 3);
-    let tag = scene.found().tag;
-    let status = scene.target.status(tag, &scene.found().slots, LogTime(9));
+fn chunks_apply_in_sequence() {
+    let mut fixture = Scene::new();
+    fixture.open();
+    assert_eq!(fixture.at_target(chunk(3, 1)), VOID(Void::OutOfSequence));
+    assert_eq!(fixture.at_target(chunk(3, 0)), Verdict::Done);
+    assert_eq!(fixture.at_target(chunk(3, 0)), VOID(Void::OutOfSequence));
+    assert_eq!(fixture.at_target(chunk(3, 1)), Verdict::Done);
+    assert_eq!(fixture.at_target(chunk(5, 2)), VOID(Void::OutOfSequence));
+    assert_eq!(fixture.at_target(chunk(5, 0)), Verdict::Done);
+    assert_eq!(fixture.at_target(chunk(3, 2)), VOID(Void::OutOfSequence));
+    assert_eq!(fixture.target_data.staged, 3);
+    let tag = fixture.found().tag;
+    let status = fixture.target.status(tag, &fixture.found().slots, LogTime(9));
     assert_eq!(status.import.unwrap().next, Place { term: Term(5), number: 1 });
 }
 
 /// After a timeout, the leader queries the target's progress and resends from there. If the earlier
 /// chunk then arrives, chunks of the new sequence must not be accepted as its successors.
 #[test]
-fn what_was_sent_before_the_target_was_asked_does_not_mix_with_what_is_sent_since() {
-    let again = 1 << 32;
+fn new_sequence_fences_old_chunks() {
+    let next_sequence = 1 << 32;
     for is_late in [false, true] {
-        let mut scene = Scene::new();
-        scene.open();
-        assert_eq!(scene.at_target(chunk(3, 0)), Verdict::Done);
+        let mut fixture = Scene::new();
+        fixture.open();
+        assert_eq!(fixture.at_target(chunk(3, 0)), Verdict::Done);
         if is_late {
-            assert_eq!(scene.at_target(chunk(3, 1)), Verdict::Done);
+            assert_eq!(fixture.at_target(chunk(3, 1)), Verdict::Done);
         }
-        assert_eq!(scene.at_target(chunk(3, again + 1)), VOID(Void::OutOfSequence));
-        assert_eq!(scene.at_target(chunk(3, again)), Verdict::Done);
+        assert_eq!(fixture.at_target(chunk(3, next_sequence + 1)), VOID(Void::OutOfSequence));
+        assert_eq!(fixture.at_target(chunk(3, next_sequence)), Verdict::Done);
         for late in [0, 1, 2] {
-            assert_eq!(scene.at_target(chunk(3, late)), VOID(Void::OutOfSequence));
+            assert_eq!(fixture.at_target(chunk(3, late)), VOID(Void::OutOfSequence));
         }
-        assert_eq!(scene.at_target(chunk(3, again + 1)), Verdict::Done);
+        assert_eq!(fixture.at_target(chunk(3, next_sequence + 1)), Verdict::Done);
     }
 }
 
 #[test]
-fn damage_has_no_effect_and_nonsense_ends_the_attempt() {
-    let mut scene = Scene::new();
-    scene.open();
+fn corrupt_chunk_is_ignored_and_undecodable_fails() {
+    let mut fixture = Scene::new();
+    fixture.open();
     let GroupOp::Chunk { place, reached, payload, checksum } = chunk(1, 0) else { panic!() };
     let damaged =
         GroupOp::Chunk { place, reached: reached.clone(), payload, checksum: checksum ^ 1 };
-    assert_eq!(scene.at_target(damaged), VOID(Void::Damaged));
+    assert_eq!(fixture.at_target(damaged), VOID(Void::Damaged));
     let payload = bytes::Bytes::from_static(b"not readable");
     let checksum = crc32c::crc32c(&payload);
-    let nonsense = GroupOp::Chunk { place, reached, payload, checksum };
-    assert_eq!(scene.at_target(nonsense), Verdict::Done);
+    let undecodable = GroupOp::Chunk { place, reached, payload, checksum };
+    assert_eq!(fixture.at_target(undecodable), Verdict::Done);
     let why = Why::Unreadable;
-    assert_eq!(scene.target.import(MoveId(1)).unwrap().stage, ImportStage::Failed { why });
-    assert_eq!(scene.at_target(chunk(1, 1)), VOID(Void::Already));
+    assert_eq!(fixture.target.import(MoveId(1)).unwrap().stage, ImportStage::Failed { why });
+    assert_eq!(fixture.at_target(chunk(1, 1)), VOID(Void::Already));
 }
 
 #[test]
-fn sums_that_differ_and_clocks_that_are_apart_end_the_attempt() {
+fn checksum_mismatch_or_skew_fails_import() {
     for (sums, sent_at, why) in [
         (Sums { keys: 1, ..Sums::default() }, 500, Why::SumsDiffer),
         (Sums { rows: 1, ..Sums::default() }, 500, Why::SumsDiffer),
         (Sums { records: 1, ..Sums::default() }, 500, Why::SumsDiffer),
         (Sums::default(), 0, Why::Skew { millis: 1500 }),
     ] {
-        let mut scene = Scene::new();
-        scene.open();
-        scene.target_data.sums = sums;
+        let mut fixture = Scene::new();
+        fixture.open();
+        fixture.target_data.sums = sums;
         let time = if sent_at == 0 { 1500 } else { 500 };
         let op = complete(1, 0, sent_at);
-        let command = GroupCommand { group: scene.target.group(), tag: scene.found().tag, op };
-        let verdict = scene.target.apply(entry(time), &command, &mut scene.target_data);
+        let command = GroupCommand { group: fixture.target.group(), tag: fixture.found().tag, op };
+        let verdict = fixture.target.apply(entry(time), &command, &mut fixture.target_data);
         assert_eq!(verdict, Verdict::Done);
-        assert_eq!(scene.target.import(MoveId(1)).unwrap().stage, ImportStage::Failed { why });
+        assert_eq!(fixture.target.import(MoveId(1)).unwrap().stage, ImportStage::Failed { why });
     }
 }
 
 #[test]
-fn a_cancelled_move_is_closed_also_where_it_was_never_opened() {
-    let mut scene = Scene::new();
-    let tag = scene.found().tag;
-    scene.decide(Op::Abort { tag, then: Then::Cancel, why: Why::Asked });
-    let Move { slots, incarnation, .. } = scene.found();
-    let cites = scene.found().aborted().unwrap();
-    let unfreeze = GroupOp::Unfreeze { cites, slots: slots.clone() };
-    assert_eq!(scene.at_source(unfreeze.clone()), Verdict::Done);
-    assert_eq!(scene.at_source(unfreeze), VOID(Void::Already));
-    assert_eq!(scene.at_target(GroupOp::Discard { cites, slots: slots.clone() }), Verdict::Done);
+fn cancel_closes_unopened_attempt() {
+    let mut fixture = Scene::new();
+    let tag = fixture.found().tag;
+    fixture.decide(Op::Abort { tag, then: Then::Cancel, why: Why::Asked });
+    let Move { slots, incarnation, .. } = fixture.found();
+    let proof = fixture.found().aborted().unwrap();
+    let unfreeze = GroupOp::Unfreeze { cites: proof, slots: slots.clone() };
+    assert_eq!(fixture.at_source(unfreeze.clone()), Verdict::Done);
+    assert_eq!(fixture.at_source(unfreeze), VOID(Void::Already));
+    assert_eq!(
+        fixture.at_target(GroupOp::Discard { cites: proof, slots: slots.clone() }),
+        Verdict::Done
+    );
     // Delayed commands are fenced.
     let export = GroupOp::ExportOpen { slots: slots.clone() };
-    assert_eq!(scene.at_source(export), VOID(Void::Old));
-    assert_eq!(scene.at_target(GroupOp::ImportOpen { slots, incarnation }), VOID(Void::Old));
-    scene.decide(Op::Closed { tag, side: Side::Source });
-    scene.decide(Op::Closed { tag, side: Side::Target });
+    assert_eq!(fixture.at_source(export), VOID(Void::Old));
+    assert_eq!(fixture.at_target(GroupOp::ImportOpen { slots, incarnation }), VOID(Void::Old));
+    fixture.decide(Op::Closed { tag, side: Side::Source });
+    fixture.decide(Op::Closed { tag, side: Side::Target });
     assert!(
-        matches!(scene.controller.answer(MoveId(1)), MoveAnswer::Finished(end) if !end.is_done)
+        matches!(fixture.controller.answer(MoveId(1)), MoveAnswer::Finished(end) if !end.is_done)
     );
 }
 
 fn any_state() -> impl Strategy<Value = OwnedSlots> {
     let steps = prop::collection::vec((0..8u8, 0..4u64), 0..12);
     steps.prop_map(|steps| {
-        let mut scene = Scene::new();
-        for (what, number) in steps {
-            let Move { slots, incarnation, .. } = scene.found();
-            match what {
-                0 => drop(scene.at_source(GroupOp::ExportOpen { slots })),
-                1 => drop(scene.at_source(GroupOp::Freeze)),
-                2 => drop(scene.at_target(GroupOp::ImportOpen { slots, incarnation })),
-                3 => drop(scene.at_target(complete(1, number, 450))),
-                _ => drop(scene.at_target(chunk(1, number))),
+        let mut fixture = Scene::new();
+        for (action, number) in steps {
+            let Move { slots, incarnation, .. } = fixture.found();
+            match action {
+                0 => drop(fixture.at_source(GroupOp::ExportOpen { slots })),
+                1 => drop(fixture.at_source(GroupOp::Freeze)),
+                2 => drop(fixture.at_target(GroupOp::ImportOpen { slots, incarnation })),
+                3 => drop(fixture.at_target(complete(1, number, 450))),
+                _ => drop(fixture.at_target(chunk(1, number))),
             }
         }
-        if scene.source.exports().len() > 0 { scene.source } else { scene.target }
+        if fixture.source.exports().len() > 0 { fixture.source } else { fixture.target }
     })
 }
 
@@ -336,9 +339,9 @@ fn any_op() -> impl Strategy<Value = GroupOp> {
         Just(GroupOp::Freeze),
         (aborted(), slots()).prop_map(|(cites, slots)| GroupOp::Unfreeze { cites, slots }),
         committed().prop_map(|cites| GroupOp::Drop { cites }),
-        (slots(), any::<u64>()).prop_map(|(slots, life)| GroupOp::ImportOpen {
+        (slots(), any::<u64>()).prop_map(|(slots, index)| GroupOp::ImportOpen {
             slots,
-            incarnation: SlotIncarnation(life)
+            incarnation: SlotIncarnation(index)
         }),
         (any::<u64>(), payload, any::<u32>()).prop_map(|(number, payload, checksum)| {
             let place = Place { term: Term(number), number };
@@ -357,7 +360,7 @@ fn any_op() -> impl Strategy<Value = GroupOp> {
 
 proptest! {
     #[test]
-    fn states_survive_their_bytes_and_damage_is_an_error(
+    fn state_round_trips_and_detects_corruption(
         state in any_state(),
         at in any::<prop::sample::Index>(),
         flip in 1..=255u8,
@@ -366,34 +369,34 @@ proptest! {
         let mut bytes = state.to_bytes();
         prop_assert_eq!(OwnedSlots::from_bytes(&bytes), Ok(state));
         prop_assert!(OwnedSlots::from_bytes(&bytes[..cut.index(bytes.len())]).is_err());
-        let place = at.index(bytes.len());
-        bytes[place] ^= flip;
+        let position = at.index(bytes.len());
+        bytes[position] ^= flip;
         prop_assert!(OwnedSlots::from_bytes(&bytes).is_err());
     }
 
     #[test]
-    fn commands_survive_their_bytes_and_damage_never_panics(
+    fn command_round_trips_and_never_panics(
         op in any_op(),
         tag in any_tag(),
         at in any::<prop::sample::Index>(),
         flip in 1..=255u8,
         cut in any::<prop::sample::Index>(),
     ) {
-        let mut scene = Scene::new();
-        let command = GroupCommand { group: scene.source.group(), tag, op };
+        let mut fixture = Scene::new();
+        let command = GroupCommand { group: fixture.source.group(), tag, op };
         let mut bytes = command.to_bytes();
         prop_assert_eq!(GroupCommand::from_bytes(&bytes), Ok(command.clone()));
         prop_assert!(GroupCommand::from_bytes(&bytes[..cut.index(bytes.len())]).is_err());
-        scene.source.apply(entry(0), &command, &mut scene.source_data);
-        let place = at.index(bytes.len());
-        bytes[place] ^= flip;
+        fixture.source.apply(entry(0), &command, &mut fixture.source_data);
+        let position = at.index(bytes.len());
+        bytes[position] ^= flip;
         if let Ok(command) = GroupCommand::from_bytes(&bytes) {
-            scene.source.apply(entry(0), &command, &mut scene.source_data);
+            fixture.source.apply(entry(0), &command, &mut fixture.source_data);
         }
     }
 
     #[test]
-    fn any_bytes_at_all_are_read_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn random_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ = GroupCommand::from_bytes(&bytes);
         let _ = Command::from_bytes(&bytes);
         let _ = OwnedSlots::from_bytes(&bytes);
