@@ -24,7 +24,7 @@ fn main() -> ExitCode {
             "--json" => json = true,
             "--small" => size = Size::Small,
             other => {
-                eprintln!("error: unknown flag `{other}`\nhint: there are --json and --small");
+                eprintln!("error: unknown flag `{other}`\nhint: the flags are --json and --small");
                 return ExitCode::from(2);
             }
         }
@@ -48,7 +48,7 @@ mod tests {
     use kontiki_bench::raft::{Group, drive};
 
     #[test]
-    fn both_apply_everything_in_the_same_order() {
+    fn both_apply_same_entries_in_order() {
         for depth in [1, 64] {
             let (mut ours, mut theirs) = (Kontiki::new(), Other::new(true));
             drive(&mut ours, 1000, depth);

@@ -80,7 +80,7 @@ impl Node {
 
 impl Group for Other {
     fn propose(&mut self, payload: Payload) {
-        self.nodes[0].raw.propose(Vec::new(), payload.to_vec()).expect("it leads");
+        self.nodes[0].raw.propose(Vec::new(), payload.to_vec()).expect("node 1 is the leader");
     }
 
     fn round(&mut self) -> u64 {
@@ -90,8 +90,8 @@ impl Group for Other {
         }
         let delivered = messages.len() as u64;
         for message in messages.drain(..) {
-            let at = message.to as usize - 1;
-            self.nodes[at].raw.step(message).expect("from a member");
+            let index = message.to as usize - 1;
+            self.nodes[index].raw.step(message).expect("from a member");
         }
         self.net = messages;
         delivered
@@ -106,9 +106,9 @@ impl Group for Other {
     }
 
     fn compact(&mut self) {
-        let least = self.nodes.iter().map(|node| node.applied).min().unwrap_or(0);
-        if least >= self.compacted + 2 * KEEP {
-            self.compacted = least - KEEP;
+        let applied_min = self.nodes.iter().map(|node| node.applied).min().unwrap_or(0);
+        if applied_min >= self.compacted + 2 * KEEP {
+            self.compacted = applied_min - KEEP;
             for node in &mut self.nodes {
                 let mut storage = node.raw.raft.raft_log.store.wl();
                 storage.compact(self.compacted).expect("applied");

@@ -3,12 +3,12 @@
 use std::process::Command;
 
 #[test]
-fn each_core_has_a_row_for_each_depth() {
-    let said = Command::new(env!("CARGO_BIN_EXE_kontiki-raft-comparison"))
+fn prints_row_per_library_and_depth() {
+    let output = Command::new(env!("CARGO_BIN_EXE_kontiki-raft-comparison"))
         .args(["--small", "--json"])
         .output()
-        .expect("it starts");
-    let rows: serde_json::Value = serde_json::from_slice(&said.stdout).expect("JSON");
+        .expect("the benchmark starts");
+    let rows: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let rows = rows.as_array().expect("a list");
     assert_eq!(rows.len(), 9);
     for row in rows {
