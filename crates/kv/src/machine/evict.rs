@@ -69,8 +69,8 @@ impl<S: Store> Machine<S> {
             _ => drop(sizes.get_or_insert_with(RowTotals::new)),
         }
         match (limit.policy.counts_uses(), &mut self.limited.uses) {
-            (Some(counts), Some(uses)) => uses.counts = counts,
-            (counts, uses) => *uses = counts.map(|counts| Uses::new(counts, self.tables.log_time)),
+            (Some(is_lfu), Some(uses)) => uses.is_lfu = is_lfu,
+            (is_lfu, uses) => *uses = is_lfu.map(|is_lfu| Uses::new(is_lfu, self.tables.log_time)),
         }
     }
 
