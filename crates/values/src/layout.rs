@@ -57,7 +57,7 @@ pub fn client_page(page: u8) -> [u8; 2] {
     [CLIENT_PAGE, page]
 }
 
-/// Returns the key of the delta at position `position`.
+/// Returns the key of the delta at `position`.
 pub fn delta(position: u64) -> [u8; 9] {
     numbered(DELTA, position)
 }
@@ -176,7 +176,7 @@ pub fn data_of(slot: Slot, incarnation: u64) -> Bounds {
     (from, to)
 }
 
-/// Returns the range that contains the pages of generation `generation`. It may include pages of other
+/// Returns the range that contains the pages of `generation`. It may include pages of other
 /// collections.
 pub fn pages_of(slot: Slot, incarnation: u64, generation: u64) -> Bounds {
     let position = |page| ScanPosition::of_page(PageKey { slot, life: generation, page });
@@ -482,8 +482,8 @@ pub fn data_row(header: Header, value: &[u8]) -> Bytes {
     row.into()
 }
 
-/// Encodes a data row's header, reserving `capacity` bytes for the value. An expiry of 0 is stored as
-/// 1, because 0 means none and both are long past.
+/// Encodes a data row's header, reserving `capacity` bytes for the value. An expiry of 0 is stored
+/// as 1, because 0 means none and both are long past.
 pub(crate) fn row_front(header: Header, capacity: usize) -> Vec<u8> {
     let mut row = Vec::with_capacity(LONG_HEADER + capacity);
     row.push(if header.home.is_some() { WITH_PAGES } else { FORMAT });

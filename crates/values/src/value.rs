@@ -331,8 +331,8 @@ impl Value {
     /// Otherwise all pages are written, under the new generation `edition`. A value that needs no
     /// pages is returned unchanged.
     ///
-    /// With `may_defer`, the writes are deferred to [`Row::write_pages`] unless pages were allocated
-    /// or freed.
+    /// With `may_defer`, the writes are deferred to [`Row::write_pages`] unless pages were
+    /// allocated or freed.
     pub fn into_pages(
         self,
         known: Option<Home>,

@@ -466,7 +466,7 @@ impl<'a> Speculation<'a> {
         has_missing
     }
 
-    /// Records that the script with the SHA-1 `sha1` is not cached here, if another group may have
+    /// Records that the script with this SHA-1 is not cached here, if another group may have
     /// it.
     pub fn lacks_script(&mut self, sha1: &Bytes) {
         if self.first_unserved(Slot::default(), Slot::LAST).is_some() {

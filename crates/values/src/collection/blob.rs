@@ -35,8 +35,8 @@ impl Blob {
         }
     }
 
-    /// Reads a varint length and that many bytes. `cursor` must be over `encoded`, of which the result
-    /// may be a slice.
+    /// Reads a varint length and that many bytes. `cursor` must be over `encoded`, of which the
+    /// result may be a slice.
     pub(crate) fn take(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Self, BadBytes> {
         let bytes = cursor.blob()?;
         let end = cursor.position();

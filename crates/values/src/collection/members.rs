@@ -91,7 +91,8 @@ impl Companion for Blob {
     }
 }
 
-/// Reads a varint length and that many bytes, as a slice of `encoded`. `cursor` must be over `encoded`.
+/// Reads a varint length and that many bytes, as a slice of `encoded`. `cursor` must be over
+/// `encoded`.
 pub(crate) fn take_blob(cursor: &mut Cursor<'_>, encoded: &Bytes) -> Result<Bytes, BadBytes> {
     let length = cursor.blob()?.len();
     let end = cursor.position();

@@ -65,8 +65,8 @@ impl Default for FormLimits {
 /// Returns whether Redis would use its compact encoding for a collection with `entries` entries,
 /// the longest of `longest` bytes.
 ///
-/// `small_limits` gives our small-form limits if the collection is large. If it is within them, it must have
-/// shrunk, and Redis never converts back to a compact encoding.
+/// `small_limits` gives our own limits if the collection is large. If it is within them, it must
+/// have shrunk, and Redis never converts back to a compact encoding.
 fn is_in_small_form(
     limits: (u64, u64),
     small_limits: Option<(usize, usize)>,

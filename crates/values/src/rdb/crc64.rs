@@ -8,7 +8,7 @@ pub(super) fn sum(bytes: &[u8]) -> u64 {
     CRC.checksum(bytes)
 }
 
-/// Extends `checksum`, the checksum of the preceding bytes, by `bytes`.
+/// Extends the `checksum` of the preceding bytes by `bytes`.
 pub(super) fn add(checksum: u64, bytes: &[u8]) -> u64 {
     // The crate reflects the initial value, and `checksum` is reflected already.
     let mut digest = CRC.digest_with_initial(checksum.reverse_bits());

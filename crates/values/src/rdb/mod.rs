@@ -6,8 +6,8 @@
 //!
 //! The writer uses the plain encodings of version 10, which Redis 7.0 and later can read. The
 //! reader accepts all encodings of versions 1 to 14 (Redis 8.8) and of Valkey's version 80,
-//! including compact encodings (`compact`) and compressed strings. A type's layout never changes, so
-//! decoding goes by the type byte. The version only distinguishes Redis' types from Valkey's.
+//! including compact encodings (`compact`) and compressed strings. A type's layout never changes,
+//! so decoding goes by the type byte. The version only distinguishes Redis' types from Valkey's.
 //!
 //! Invariant: decoding arbitrary bytes never panics, and allocates only for data that is actually
 //! present. Decompressed and unpacked data counts against a per-value [budget](Reader).

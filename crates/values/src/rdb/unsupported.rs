@@ -54,7 +54,8 @@ pub(super) fn skip_key_metadata(reader: &mut Reader) -> Result<(), BadBytes> {
     Ok(())
 }
 
-/// Skips a sparse array: its length, an optional insert cursor, and tagged elements with their indexes.
+/// Skips a sparse array: its length, an optional insert cursor, and tagged elements with their
+/// indexes.
 pub(super) fn skip_array(reader: &mut Reader) -> Result<(), BadBytes> {
     let count = reader.length()?;
     if reader.length()? != 0 {

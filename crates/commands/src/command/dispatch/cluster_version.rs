@@ -24,7 +24,7 @@ impl Parsed {
         }
     }
 
-    /// Downgrades the command to an encoding that cluster version `version` supports, if one exists.
+    /// Downgrades the command to an encoding that `version` supports, if one exists.
     #[must_use]
     pub fn at_level(self, version: ClusterVersion) -> Self {
         if version == ClusterVersion::FIRST { first_form(self) } else { self }

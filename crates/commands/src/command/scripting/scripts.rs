@@ -231,7 +231,7 @@ pub fn text_of(write: &Write) -> Option<Read> {
     }
 }
 
-/// Inlines `text` into each of the write's calls to the script with the SHA-1 `sha1`.
+/// Inlines `text` into each of the write's calls to the script with this SHA-1.
 #[must_use]
 pub fn with_text(write: &Write, sha1: &Bytes, text: &Bytes) -> Write {
     with_calls(write, |script: &Eval| match &script.source {

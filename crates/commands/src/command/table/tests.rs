@@ -137,7 +137,7 @@ fn rejects_duplicate_tag() {
     }
     const DUPLICATE: Entry = Entry::new("duplicate", 2, Group::String, "7.0.0")
         .parses_to::<Duplicate>(|args| Ok(Duplicate { key: args.at(1) }.into()));
-    forms::build(&[strings::COMMANDS, &[&DUPLICATE]]);
+    tags::build(&[strings::COMMANDS, &[&DUPLICATE]]);
 }
 
 /// Sample requests for commands that do not accept arbitrary arguments.
@@ -233,7 +233,7 @@ fn finds_keys_by_keyword_and_numkeys() {
     let counted = |line| keys(Begin::Index(2), Find::Count { at: 0, first: 1, step: 1 }, line);
     assert_eq!(counted("eval text 2 a b c"), args("a b"));
     for keyless in ["eval text 0 a", "eval text -1 a", "eval text x a", "eval text"] {
-        assert!(counted(keyless).is_empty(), "{none}");
+        assert!(counted(keyless).is_empty(), "{keyless}");
     }
     assert_eq!(counted("eval text 9223372036854775807 a b"), args("a b"));
     let half = Find::Range { last: -1, step: 1, limit: 2 };

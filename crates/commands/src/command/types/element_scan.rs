@@ -60,8 +60,8 @@ fn options(args: &Args<'_>) -> Result<(Option<Bytes>, u64), Reply> {
 
 /// Executes one scan call, and replies with the next cursor and the matching names.
 ///
-/// `step` maps a cursor and a count to the elements found and the next cursor. `push_value` appends an
-/// element's value, if it has one, after its name.
+/// `step` maps a cursor and a count to the elements found and the next cursor. `push_value` appends
+/// an element's value, if it has one, after its name.
 pub(crate) fn scan_reply<N: AsRef<[u8]> + Into<Bytes>, V>(
     meter: Meter<'_>,
     (key, walk): (&[u8], &Walk),

@@ -277,8 +277,8 @@ fn search(args: &Args<'_>, variant: SearchVariant) -> Result<Parsed, Reply> {
 }
 
 impl SearchOptions {
-    /// Parses a request in the same order as Redis. `key_exists` says whether to assume that the key
-    /// exists.
+    /// Parses a request in the same order as Redis. `key_exists` says whether to assume that the
+    /// key exists.
     fn read(
         &mut self,
         args: &Args<'_>,
