@@ -122,7 +122,7 @@ impl<'a> BatchReader<'a> {
         }
         // Start one byte early, to see whether the part begins at the start of a line.
         let position = part.start.saturating_sub(1);
-        let stream = Stream::Plain { file, position: position, end: bytes };
+        let stream = Stream::Plain { file, position, end: bytes };
         let (offset, end, skipping) = (position, part.end, part.start > 0);
         Ok(BatchReader { offset, end, skipping, ..unsplit_reader(stream) })
     }

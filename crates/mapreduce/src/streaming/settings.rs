@@ -147,7 +147,7 @@ impl OutputFields {
             }
             let line = line.strip_suffix(b"\n").unwrap_or(&line);
             if line.len() as u64 > limit {
-                return Err(TaskError::PairTooLarge { bytes: line.len() as u64, limit: limit });
+                return Err(TaskError::PairTooLarge { bytes: line.len() as u64, limit });
             }
             let end = memmem::find_iter(line, &self.separator).nth(self.key_fields.max(1) - 1);
             let (key, value) = line.split_at(end.unwrap_or(line.len()));

@@ -61,7 +61,7 @@ async fn worker_needs_secret() {
     };
     // Use two workers, so that they fetch map output from each other.
     let _workers = [worker("w1"), worker("w2")];
-    assert_eq!(result(&client, job).await.state, 1);
+    assert_eq!(ended(&client, job).await.state, 1);
     cluster.check_output();
 }
 
