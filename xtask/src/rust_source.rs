@@ -63,17 +63,17 @@ impl<'a> Source<'a> {
 
     /// Returns a copy without the `#[cfg(test)]` items.
     pub fn without_tests(&self) -> Source<'a> {
-        let mut kept = Vec::with_capacity(self.tokens.len());
+        let mut remaining = Vec::with_capacity(self.tokens.len());
         let mut at = 0;
         while at < self.tokens.len() {
             if is_test_attribute(&self.tokens[at..]) {
                 at = end_of_item(&self.tokens, at);
             } else {
-                kept.push(self.tokens[at]);
+                remaining.push(self.tokens[at]);
                 at += 1;
             }
         }
-        Source { tokens: kept, comments: self.comments.clone() }
+        Source { tokens: remaining, comments: self.comments.clone() }
     }
 
     /// Returns whether the tokens at `at` match `pattern`.
@@ -83,8 +83,8 @@ impl<'a> Source<'a> {
 
     /// Returns the lines on which the token sequence `pattern` starts.
     pub fn lines_of(&self, pattern: &[&str]) -> Vec<usize> {
-        let here = (0..self.tokens.len()).filter(|at| self.matches(*at, pattern));
-        here.map(|at| self.tokens[at].line).collect()
+        let positions = (0..self.tokens.len()).filter(|at| self.matches(*at, pattern));
+        positions.map(|at| self.tokens[at].line).collect()
     }
 
     /// Returns every path, such as `std::fs::File`, expanding groups such as `std::{fs, io}`.
@@ -321,11 +321,11 @@ fn block_comment_length(rest: &str) -> usize {
     let mut depth = 0usize;
     let mut at = 0;
     while at < rest.len() {
-        let here = &rest.as_bytes()[at..];
-        if here.starts_with(b"/*") {
+        let positions = &rest.as_bytes()[at..];
+        if positions.starts_with(b"/*") {
             depth += 1;
             at += 2;
-        } else if here.starts_with(b"*/") {
+        } else if positions.starts_with(b"*/") {
             depth -= 1;
             at += 2;
             if depth == 0 {

@@ -4,7 +4,7 @@
 //! tests, or as a [`Reply`], which is easier to match on.
 
 use std::fmt;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
@@ -263,6 +263,7 @@ fn invalid_reply(line: &[u8]) -> io::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::Read;
     use std::net::TcpListener;
 
     fn parse(bytes: &str) -> io::Result<Frame> {

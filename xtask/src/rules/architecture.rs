@@ -76,7 +76,7 @@ pub fn find_by_package(name: &str) -> Option<&'static CrateInfo> {
     CRATES.iter().find(|info| package_name(info.dir) == name)
 }
 
-/// Returns the name of the package in `folder`.
+/// Returns the name of the package in `dir`.
 pub fn package_name(dir: &str) -> String {
     if dir == BINARY { BINARY.to_string() } else { format!("kontiki-{dir}") }
 }

@@ -172,7 +172,7 @@ mod tests {
     use super::*;
 
     fn check(block: &str, expected: &[&str]) {
-        let found = inspect(&Tree::parent(&[("README.md", block)]));
+        let found = inspect(&Tree::from_files(&[("README.md", block)]));
         let found: Vec<&str> = found.iter().map(|finding| finding.message.as_str()).collect();
         assert_eq!(found, expected, "in {block}");
     }

@@ -37,7 +37,7 @@ fn inspect_file(path: &str, text: &str) -> Vec<Finding> {
     findings
 }
 
-/// Returns whether an absolute path in `line` starts with `folder`. `https://x/work/` does not
+/// Returns whether an absolute path in `line` starts with `dir`. `https://x/work/` does not
 /// match.
 fn mentions_path(line: &str, dir: &str) -> bool {
     line.match_indices(dir).any(|(at, _)| {

@@ -14,7 +14,7 @@ pub enum Usage {
     Product,
 }
 
-/// Returns every file reachable from the targets of the package in `folder`.
+/// Returns every file reachable from the targets of the package in `dir`.
 pub fn reachable_files(tree: &Tree, dir: &str) -> BTreeMap<String, Usage> {
     let mut files = BTreeMap::new();
     for (root, usage) in roots(tree, dir) {

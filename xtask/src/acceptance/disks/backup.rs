@@ -6,5 +6,5 @@ use crate::acceptance::runners::process_test;
 use crate::acceptance::{Context, Measurements};
 
 pub(super) fn run(context: &Context) -> Result<Measurements> {
-    process_test::run(context, &["backup::a_backup_under_load"])
+    process_test::run(context, &["backup::backup_under_load"])
 }

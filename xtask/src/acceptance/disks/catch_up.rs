@@ -181,8 +181,8 @@ impl Writers {
         let (start, before) = (Instant::now(), self.count());
         wait::sleep(time);
         let rate = (self.count() - before) as f64 / start.elapsed().as_secs_f64();
-        let ended = self.clients.iter().any(JoinHandle::is_finished);
-        ensure!(rate > 0.0 && !ended, "a writer exited, or no write completed");
+        let has_exited = self.clients.iter().any(JoinHandle::is_finished);
+        ensure!(rate > 0.0 && !has_exited, "a writer exited, or no write completed");
         Ok(rate)
     }
 

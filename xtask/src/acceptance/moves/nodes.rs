@@ -40,11 +40,12 @@ pub(super) fn run(context: &Context) -> Result<Measurements> {
     let addresses: Vec<SocketAddr> = cluster.nodes().iter().map(|node| node.resp).collect();
     fill(&addresses, Dataset { keys: context.scaled(200_000, 10_000), value_bytes: 4096 })?;
     // Cluster-aware clients discover the other nodes; standalone clients stay on these two.
-    let stay: Vec<_> = cluster.nodes()[..2].iter().map(|node| (node.resp, node.grpc)).collect();
-    let (resp, grpc): (Vec<SocketAddr>, Vec<SocketAddr>) = stay.into_iter().unzip();
+    let surviving: Vec<_> =
+        cluster.nodes()[..2].iter().map(|node| (node.resp, node.grpc)).collect();
+    let (resp, grpc): (Vec<SocketAddr>, Vec<SocketAddr>) = surviving.into_iter().unzip();
     let ports: Vec<String> = resp.iter().map(|address| address.port().to_string()).collect();
-    let mut aware = stock.load(context, &ports)?;
-    aware.push(native(context, &grpc)?);
+    let mut generators = stock.load(context, &ports)?;
+    generators.push(native(context, &grpc)?);
     let plain = Load::start(&resp);
     let mut changes = Changes(Vec::new());
 
@@ -54,7 +55,7 @@ pub(super) fn run(context: &Context) -> Result<Measurements> {
         cluster_command(context, &cluster, 0, &["add-node", "--id", &NEW_NODE_ID.to_string()])?;
         await_masters(&cluster, &[0, 1, 2, joined])
     })?;
-    check(&mut aware)?;
+    check(&mut generators)?;
     changes.record(NO_NODE, || {
         cluster_command(
             context,
@@ -65,7 +66,7 @@ pub(super) fn run(context: &Context) -> Result<Measurements> {
         cluster.await_exit(REMOVED_NODE.0)
     })?;
     check_removed(&cluster)?;
-    check(&mut aware)?;
+    check(&mut generators)?;
 
     let rounds = context.scaled(4, 1);
     for node in (0..rounds).flat_map(|_| [0, 1, 3]) {
@@ -74,10 +75,10 @@ pub(super) fn run(context: &Context) -> Result<Measurements> {
             cluster.restart(context, node)
         })?;
         await_masters(&cluster, &[0, 1, 3])?;
-        check(&mut aware)?;
+        check(&mut generators)?;
     }
     let history = plain.stop()?;
-    let waits: Vec<u64> = aware.into_iter().map(LoadGenerator::stop).collect::<Result<_>>()?;
+    let waits: Vec<u64> = generators.into_iter().map(LoadGenerator::stop).collect::<Result<_>>()?;
     history.verify(&mut cluster.client(1)?)?;
     cluster.stop()?;
 
@@ -122,8 +123,8 @@ impl Changes {
     }
 }
 
-fn check(aware: &mut [LoadGenerator]) -> Result<()> {
-    aware.iter_mut().try_for_each(LoadGenerator::check)
+fn check(generators: &mut [LoadGenerator]) -> Result<()> {
+    generators.iter_mut().try_for_each(LoadGenerator::check)
 }
 
 /// Waits until each of these nodes reports exactly this set of nodes as masters.
