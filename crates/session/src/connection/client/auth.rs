@@ -9,7 +9,7 @@ use kontiki_kv::command::users::{self, Denied, User};
 use kontiki_kv::table::Entry;
 use kontiki_resp::Protocol;
 
-use super::{COMPATIBLE_WITH, ClientState, attribute, bad_name};
+use super::{COMPATIBLE_WITH, ClientState, Login, attribute, bad_name};
 use crate::connection::args::{parse_integer, to_lowercase, to_text};
 use crate::connection::error;
 use crate::host::{AccessControl, Host, RedisMode, Refused};
