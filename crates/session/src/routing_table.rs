@@ -87,8 +87,8 @@ pub struct Laggard {
     pub level: ClusterVersion,
     /// The node.
     pub node: NodeId,
-    /// Whether the node is unreachable. If not, its release or its `cluster-version-max` setting blocks the
-    /// upgrade.
+    /// Whether the node is unreachable. If not, its release or its `cluster-version-max` setting
+    /// blocks the upgrade.
     pub is_silent: bool,
 }
 
@@ -158,8 +158,8 @@ impl RoutingTable {
             .map_or(Some(FIRST_GROUP), |configuration| configuration.owner(slot))
     }
 
-    /// Returns, for each group that owns slots, a key that hashes to one of them. `candidate_key` generates
-    /// candidate keys from a counter.
+    /// Returns, for each group that owns slots, a key that hashes to one of them. `candidate_key`
+    /// generates candidate keys from a counter.
     pub fn key_in_each_group(
         &self,
         candidate_key: impl Fn(u32) -> Bytes,

@@ -43,8 +43,8 @@ impl Control for Count {
     }
 }
 
-/// Defines `s`, a string of 64 KiB; `many`, which has it 2,000 times; and `dag`, 31 small tables with
-/// 4^30 paths through them.
+/// Defines `s`, a string of 64 KiB; `many`, which has it 2,000 times; and `dag`, 31 small tables
+/// with 4^30 paths through them.
 const AMPLIFIERS: &str = "
     local s, many, dag = string.rep('x', 2^16), {}, {}
     for i = 1, 2000 do many[i] = s end

@@ -1,9 +1,9 @@
 //! `ACL` commands, and the requests for the stored users.
 //!
-//! Users are stored in a system key, and each node caches them (`AccessControl::users`). A command that
-//! needs the current users, such as `AUTH`, reads them first, and the answer to a change includes
-//! them too. A change thus takes effect immediately on the node that made it, and on other nodes as
-//! soon as they are notified.
+//! Users are stored in a system key, and each node caches them (`AccessControl::users`). A command
+//! that needs the current users, such as `AUTH`, reads them first, and the answer to a change
+//! includes them too. A change thus takes effect immediately on the node that made it, and on other
+//! nodes as soon as they are notified.
 
 use std::sync::Arc;
 

@@ -217,8 +217,8 @@ impl Connection {
         self.advance_txn(txn, self.queue.next_ticket(), next, requests)
     }
 
-    /// Starts a transaction for a snapshot read that has used `tickets_used` tickets from `first` on. The
-    /// connection may have other reads in flight.
+    /// Starts a transaction for a snapshot read that has used `tickets_used` tickets from `first`
+    /// on. The connection may have other reads in flight.
     pub(crate) fn begin_txn_at(
         &mut self,
         mut txn: Box<CrossGroupTxn>,
