@@ -184,24 +184,24 @@ impl Report {
 
     fn log(&mut self, path: &Path) -> Option<RecoveredLogs> {
         let incarnation = self.identity.as_ref()?.incarnation;
-        let directory = path.join("log");
-        match inspect_log(&ReadOnlyDisk, &directory, incarnation) {
+        let dir = path.join("log");
+        match inspect_log(&ReadOnlyDisk, &dir, incarnation) {
             Ok((log, recovered)) => {
                 if log.segments == 0 {
-                    self.add(Part::Log, directory, None, None, "the log is missing".to_owned());
+                    self.add(Part::Log, dir, None, None, "the log is missing".to_owned());
                     return None;
                 }
                 self.log = Some(log);
                 Some(recovered)
             }
             Err(error) => {
-                self.log_is_bad(&directory, error);
+                self.log_is_bad(&dir, error);
                 None
             }
         }
     }
 
-    fn log_is_bad(&mut self, directory: &Path, error: OpenError) {
+    fn log_is_bad(&mut self, dir: &Path, error: OpenError) {
         let detail = first_line(&error.to_string());
         match error {
             OpenError::Corrupt(corruption) => {
@@ -227,20 +227,19 @@ impl Report {
             OpenError::Version { path, .. } | OpenError::Foreign { path, .. } => {
                 self.add(Part::Log, path, None, None, detail)
             }
-            _ => self.add(Part::Log, directory.into(), None, None, detail),
+            _ => self.add(Part::Log, dir.into(), None, None, detail),
         }
     }
 
     fn snapshots(&mut self, path: &Path) -> Result<(), VerifyError> {
-        let directory = path.join("snapshots");
-        if !directory.exists() {
+        let dir = path.join("snapshots");
+        if !dir.exists() {
             return Ok(());
         }
-        let snapshots = Snapshots::existing(ReadOnlyDisk, &directory);
-        let all = snapshots.all().map_err(|error| VerifyError::Io {
-            path: directory,
-            source: io::Error::other(error),
-        })?;
+        let snapshots = Snapshots::existing(ReadOnlyDisk, &dir);
+        let all = snapshots
+            .all()
+            .map_err(|error| VerifyError::Io { path: dir, source: io::Error::other(error) })?;
         for (group, id, file) in all {
             self.snapshots += 1;
             let read = snapshots.read(group, id).and_then(|mut snapshot| snapshot.verify());
@@ -264,22 +263,22 @@ impl Report {
     }
 
     fn states(&mut self, path: &Path) -> io::Result<()> {
-        let directory = path.join("state");
-        if !directory.exists() {
+        let dir = path.join("state");
+        if !dir.exists() {
             return Ok(());
         }
         let unique = crate::random_u64()?;
         let scratch = std::env::temp_dir().join(format!("kontiki-verify-{unique:016x}"));
         RealDisk.create_dir(&scratch)?;
-        let found = engine::verify_states(&directory, &scratch);
+        let states = engine::verify_states(&dir, &scratch);
         fs::remove_dir_all(&scratch)?;
-        let mut found = found?;
+        let mut states = states?;
         // A group's last completed installation sorts last, and wins.
-        found.sort_by_key(|state| (state.group, state.applied.is_some(), state.number));
-        for state in found {
+        states.sort_by_key(|state| (state.group, state.applied.is_some(), state.number));
+        for state in states {
             let GroupState { group, applied, tables, bytes, damage, unread, .. } = state;
-            let here = self.groups.entry(group).or_default();
-            (here.applied, here.tables, here.table_bytes) = (applied, tables, bytes);
+            let report = self.groups.entry(group).or_default();
+            (report.applied, report.tables, report.table_bytes) = (applied, tables, bytes);
             for (file, offset, detail) in damage {
                 self.add(Part::State, file, offset, Some(group), detail);
             }
@@ -291,18 +290,18 @@ impl Report {
     }
 
     /// Checks that the log continues from each state's applied position (rule "persisted state").
-    fn compare(&mut self, path: &Path, begins_after: LogId, proven: &RecoveredLogs) {
-        for (&group, recovered) in proven {
+    fn compare(&mut self, path: &Path, begins_after: LogId, logs: &RecoveredLogs) {
+        for (&group, recovered) in logs {
             let base = recovered.base.as_ref().map_or(LogId::ZERO, |base| base.id);
             let last = recovered.entries.last().map_or(base, |entry| entry.id);
-            let here = self.groups.entry(group).or_default();
-            (here.base, here.last) = (Some(base), last);
-            let applied = here.applied;
+            let report = self.groups.entry(group).or_default();
+            (report.base, report.last) = (Some(base), last);
+            let applied = report.applied;
             let is_damaged = self
                 .findings
                 .iter()
                 .chain(&self.unread)
-                .any(|found| found.part == Part::State && found.group == Some(group));
+                .any(|finding| finding.part == Part::State && finding.group == Some(group));
             let detail = match applied {
                 // The state already has a finding.
                 _ if is_damaged => continue,

@@ -75,27 +75,27 @@ impl<T> Budget<T> {
         self.total.load(Ordering::Relaxed) > self.squeezed(self.limit)
     }
 
-    /// Returns whether a group with `own` unflushed bytes should be flushed soon.
+    /// Returns whether a group with `group_bytes` unflushed bytes should be flushed soon.
     ///
     /// Above half of the limit, groups with twice the mean are due. The threshold falls to the mean
     /// at three quarters. This staggers the flushes, and makes each about twice as large as if all
     /// groups flushed together.
-    pub(super) fn is_due(&self, own: usize) -> bool {
+    pub(super) fn is_due(&self, group_bytes: usize) -> bool {
         let total = self.total.load(Ordering::Relaxed);
         let limit = self.squeezed(self.limit);
         let (half, quarter) = (limit / 2, (limit / 4).max(1));
         if total <= half {
             return false;
         }
-        let left = quarter - (total - half).min(quarter);
-        let needed = total as u128 * (quarter + left) as u128;
-        own as u128 * self.members() as u128 * quarter as u128 >= needed
+        let headroom = quarter - (total - half).min(quarter);
+        let needed = total as u128 * (quarter + headroom) as u128;
+        group_bytes as u128 * self.members() as u128 * quarter as u128 >= needed
     }
 
     /// Returns whether a state that is being installed takes too much of the budget from live
     /// groups.
-    pub(super) fn is_in_the_way(&self, own: usize) -> bool {
-        own > self.squeezed(self.limit) / 8
+    pub(super) fn is_in_the_way(&self, group_bytes: usize) -> bool {
+        group_bytes > self.squeezed(self.limit) / 8
     }
 
     /// Returns the group with the most unflushed bytes.
@@ -110,27 +110,27 @@ mod tests {
 
     /// Under a uniform load, flushes are staggered, and each is close to the largest possible size.
     #[test]
-    fn groups_take_turns() {
+    fn flushes_are_staggered() {
         let groups: Vec<Arc<()>> = (0..4).map(|_| Arc::new(())).collect();
         let budget = Budget::new(100_000);
         groups.iter().for_each(|group| budget.join(group));
-        let (mut own, mut persisted) = ([0; 4], Vec::new());
-        for turn in 0..40_000 {
-            let group = turn % own.len();
-            own[group] += 10;
+        let (mut group_bytes, mut persisted) = ([0; 4], Vec::new());
+        for step in 0..40_000 {
+            let group = step % group_bytes.len();
+            group_bytes[group] += 10;
             budget.moved(0, 10);
             assert!(!budget.is_exceeded());
-            if budget.is_due(own[group]) {
-                persisted.push(own[group]);
-                budget.moved(std::mem::take(&mut own[group]), 0);
+            if budget.is_due(group_bytes[group]) {
+                persisted.push(group_bytes[group]);
+                budget.moved(std::mem::take(&mut group_bytes[group]), 0);
             }
         }
-        let later = &persisted[8..];
-        assert!(later.iter().all(|bytes| *bytes > 20_000), "{persisted:?}");
+        let steady_state = &persisted[8..];
+        assert!(steady_state.iter().all(|bytes| *bytes > 20_000), "{persisted:?}");
     }
 
     #[test]
-    fn a_group_alone_uses_three_quarters_and_of_many_the_large_ones_go_first() {
+    fn flush_threshold_depends_on_group_count() {
         let budget = Budget::new(1000);
         let group = Arc::new(());
         budget.join(&group);

@@ -41,10 +41,10 @@ pub(super) enum Flaw {
 }
 
 impl Flaw {
-    fn of(path: &Path, error: io::Error, missing: &str) -> Self {
+    fn of(path: &Path, error: io::Error, missing_detail: &str) -> Self {
         let path = path.to_path_buf();
         match error.kind() {
-            ErrorKind::NotFound => Self::Damaged(path, None, missing.to_owned()),
+            ErrorKind::NotFound => Self::Damaged(path, None, missing_detail.to_owned()),
             _ if injected(InjectedBug::AnyErrorIsDamage) => {
                 Self::Damaged(path, None, error.to_string())
             }
@@ -69,8 +69,10 @@ pub(super) fn is_damage(error: &Error) -> bool {
 
 /// Returns whether an error is transient, and may clear without operator action.
 fn is_transient(error: &io::Error) -> bool {
-    let passing = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::INTR, Errno::AGAIN];
-    error.raw_os_error().is_some_and(|code| passing.iter().any(|one| one.raw_os_error() == code))
+    let transient = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::INTR, Errno::AGAIN];
+    error
+        .raw_os_error()
+        .is_some_and(|code| transient.iter().any(|errno| errno.raw_os_error() == code))
 }
 
 /// Returns whether a failed write may succeed later; see [`EngineError::Failed`].
@@ -97,13 +99,13 @@ impl RetryDeadline {
     /// Sleeps before a retry. Returns `false` instead if the error is not transient or the deadline
     /// has passed.
     pub(super) fn should_retry(&self, error: &Error) -> bool {
-        let waits = matches!(error, Error::Io(error) if is_transient(error))
+        let retries = matches!(error, Error::Io(error) if is_transient(error))
             && !injected(InjectedBug::AnyErrorIsDamage)
             && Instant::now() < self.0;
-        if waits {
+        if retries {
             thread::sleep(PAUSE);
         }
-        waits
+        retries
     }
 }
 
@@ -113,7 +115,7 @@ pub(super) fn with_retries<T>(mut read: impl FnMut() -> Result<T, Error>) -> Res
     loop {
         match read() {
             Err(error) if deadline.get_or_insert_with(RetryDeadline::new).should_retry(&error) => {}
-            done => return done,
+            result => return result,
         }
     }
 }
@@ -129,13 +131,14 @@ pub(super) fn manifest(tree: &Path) -> Result<Option<(u64, Vec<u8>)>, Flaw> {
         let detail = format!("{} bytes instead of {CURRENT_BYTES}", bytes.len());
         return Err(Flaw::Damaged(current, Some(0), detail));
     }
-    let number =
-        |bytes: &[u8]| bytes.iter().rev().fold(0, |sum: u128, byte| sum << 8 | u128::from(*byte));
-    let version = number(&bytes[..8]) as u64;
+    let decode_le = |bytes: &[u8]| {
+        bytes.iter().rev().fold(0, |value: u128, byte| value << 8 | u128::from(*byte))
+    };
+    let version = decode_le(&bytes[..8]) as u64;
     let path = manifest_path(tree, version);
     let content =
         fs::read(&path).map_err(|error| Flaw::of(&path, error, "the manifest is missing"))?;
-    if xxh3_128(&content) != number(&bytes[8..24]) {
+    if xxh3_128(&content) != decode_le(&bytes[8..24]) {
         let detail = "manifest checksum mismatch".to_owned();
         return Err(Flaw::Damaged(path, Some(0), detail));
     }

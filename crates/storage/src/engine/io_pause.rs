@@ -33,9 +33,9 @@ impl IoPause {
         u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Extends the pause to at least `time` from now.
-    pub(super) fn extend(&self, time: Duration) {
-        let micros = u64::try_from(time.as_micros()).unwrap_or(0);
+    /// Extends the pause to at least `duration` from now.
+    pub(super) fn extend(&self, duration: Duration) {
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(0);
         self.until.fetch_max(self.now().saturating_add(micros), Ordering::Relaxed);
     }
 
@@ -43,9 +43,9 @@ impl IoPause {
         self.until.load(Ordering::Relaxed) > self.now()
     }
 
-    /// Blocks until the pause ends or `goes_on` returns `true`.
-    pub(super) fn wait(&self, goes_on: impl Fn() -> bool) {
-        while self.is_on() && !goes_on() {
+    /// Blocks until the pause ends or `is_urgent` returns `true`.
+    pub(super) fn wait(&self, is_urgent: impl Fn() -> bool) {
+        while self.is_on() && !is_urgent() {
             thread::sleep(POLL_INTERVAL);
         }
     }
@@ -57,7 +57,7 @@ pub(super) struct PauseFilterFactory(pub(super) std::sync::Arc<IoPause>);
 
 impl Factory for PauseFilterFactory {
     fn name(&self) -> &str {
-        "quiet merges"
+        "io pause"
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_kept_until_it_is_over_or_somebody_has_to_go_on() {
+    fn waits_until_deadline_unless_urgent() {
         let pause = IoPause::new();
         pause.wait(|| false);
         assert!(!pause.is_on());
@@ -94,9 +94,9 @@ mod tests {
         assert!(pause.is_on());
         pause.wait(|| true);
         let brief = IoPause::new();
-        let begun = Instant::now();
+        let start = Instant::now();
         brief.extend(Duration::from_millis(20));
         brief.wait(|| false);
-        assert!(begun.elapsed() >= Duration::from_millis(20));
+        assert!(start.elapsed() >= Duration::from_millis(20));
     }
 }

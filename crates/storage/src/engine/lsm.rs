@@ -190,16 +190,17 @@ impl FjallEngine {
         let lock = RealDisk.lock(&lock_path).map_err(io("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| EngineError::Locked(path.to_path_buf()))?;
         let trees = Arc::new(Trees::new(config.block_cache_bytes, open_files));
-        let RecoveredTrees { groups, damaged, aside, last } = choose_trees(path, &trees)?;
+        let RecoveredTrees { groups, damaged, aside: quarantined, last: last_number } =
+            choose_trees(path, &trees)?;
         Ok(Self {
             path: path.to_path_buf(),
             config,
             trees,
             groups,
             installing: BTreeMap::new(),
-            last,
+            last: last_number,
             damaged,
-            aside,
+            aside: quarantined,
             budget: Arc::new(Budget::new(config.overlay_bytes)),
             counters: Arc::default(),
             full_until: Arc::default(),
@@ -387,7 +388,7 @@ impl Shared {
     fn make_room(&self) -> Result<(), EngineError> {
         let bytes = |group: &Self| group.counted.load(Ordering::Relaxed);
         if let Some(largest) = self.budget.largest(bytes) {
-            let _one_at_a_time = largest.persisting.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = largest.persisting.lock().unwrap_or_else(PoisonError::into_inner);
             if self.budget.is_exceeded() {
                 largest.persist_alone(false)?;
             }
@@ -404,27 +405,27 @@ impl Shared {
         if until().is_some_and(|until| Instant::now() < until) {
             return Ok(());
         }
-        let made = self.make_room();
-        let is_full = matches!(made, Err(EngineError::Failed { full: true, .. }));
+        let result = self.make_room();
+        let is_full = matches!(result, Err(EngineError::Failed { full: true, .. }));
         *until() = is_full.then(|| Instant::now() + FULL_PAUSE);
-        if is_full { Ok(()) } else { made }
+        if is_full { Ok(()) } else { result }
     }
 
     /// Runs one compaction step, after any that is in progress on another thread.
     fn compact(&self, effort: Effort) -> Result<Compacted, EngineError> {
-        let _one_at_a_time = self.compacting.lock().unwrap_or_else(PoisonError::into_inner);
-        let done = match self.tree.at_work(|| self.tree.compact(effort)) {
+        let _guard = self.compacting.lock().unwrap_or_else(PoisonError::into_inner);
+        let outcome = match self.tree.at_work(|| self.tree.compact(effort)) {
             Err(_) if self.tree.presence.is_gone() => return Ok(Compacted::Nothing),
-            done => done.map_err(|error| self.merge_failed(&error))?,
+            outcome => outcome.map_err(|error| self.merge_failed(&error))?,
         };
-        if matches!(done, Compacted::Merged | Compacted::Reclaimed) {
+        if matches!(outcome, Compacted::Merged | Compacted::Reclaimed) {
             self.counters.compactions.fetch_add(1, Ordering::Relaxed);
             self.count_written();
         }
-        if done == Compacted::Reclaimed {
+        if outcome == Compacted::Reclaimed {
             self.counters.reclaims.fetch_add(1, Ordering::Relaxed);
         }
-        Ok(done)
+        Ok(outcome)
     }
 
     /// Converts a compaction error, which may indicate corrupt input tables.
@@ -446,16 +447,16 @@ impl Shared {
         }
     }
 
-    fn persist(&self, position: bool) -> Result<LogId, EngineError> {
-        let _one_at_a_time = self.persisting.lock().unwrap_or_else(PoisonError::into_inner);
-        self.persist_alone(position)
+    fn persist(&self, force: bool) -> Result<LogId, EngineError> {
+        let _guard = self.persisting.lock().unwrap_or_else(PoisonError::into_inner);
+        self.persist_alone(force)
     }
 
-    fn persist_alone(&self, position: bool) -> Result<LogId, EngineError> {
+    fn persist_alone(&self, force: bool) -> Result<LogId, EngineError> {
         let (batch, persisted) = {
             let mut overlay = self.overlay();
             let batch = overlay.unpersisted();
-            let forced = position.then(|| Batch { layers: Vec::new(), applied: overlay.applied });
+            let forced = force.then(|| Batch { layers: Vec::new(), applied: overlay.applied });
             (batch.or(forced), overlay.persisted)
         };
         let Some(batch) = batch else { return Ok(persisted) };
@@ -472,8 +473,8 @@ impl Shared {
         // Move the flushed rows to the cache, so that reads still find them in memory.
         for layer in &batch.layers {
             let mut from = Some(0);
-            while let Some(at) = from {
-                from = self.overlay().remember(layer, at);
+            while let Some(index) = from {
+                from = self.overlay().remember(layer, index);
             }
         }
         let mut overlay = self.overlay();
@@ -503,9 +504,9 @@ impl Shared {
         let (mut rows, mut bytes) = (0, 0);
         let mut key = vec![ROW];
         for row in batch.rows().map_err(Failure::Rows)? {
-            let (name, value) = row.map_err(Failure::Rows)?;
+            let (row_key, value) = row.map_err(Failure::Rows)?;
             key.truncate(1);
-            key.extend_from_slice(&name);
+            key.extend_from_slice(&row_key);
             rows += 1;
             bytes += key.len();
             if rows % io_pause::ROWS as u64 == 0 {
@@ -605,8 +606,10 @@ impl Store for FjallStore {
             overlay.cache.set_limit(self.shared.cache_limit());
             self.shared.count(&overlay);
         }
-        let own = self.shared.counted.load(Ordering::Relaxed);
-        if self.shared.installing.load(Ordering::Acquire) && self.shared.budget.is_in_the_way(own) {
+        let group_bytes = self.shared.counted.load(Ordering::Relaxed);
+        if self.shared.installing.load(Ordering::Acquire)
+            && self.shared.budget.is_in_the_way(group_bytes)
+        {
             // Flush early, so that the installation does not stall the writes of live groups.
             self.shared.persist(false).map_err(StoreError::new)?;
         }
@@ -635,8 +638,8 @@ impl Store for FjallStore {
         // Hold the overlay lock, so that no layer moves into the tables between the two captures.
         let tree = self.shared.tree.clone();
         let reader = tree.reader();
-        let instant = tree.open_view();
-        Ok(FjallView { layers, tree, reader, instant })
+        let seqno = tree.open_view();
+        Ok(FjallView { layers, tree, reader, instant: seqno })
     }
 }
 

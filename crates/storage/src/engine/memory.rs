@@ -150,8 +150,8 @@ impl MemoryEngine {
     }
 
     fn call(&self, action: &'static str) -> Result<(), EngineError> {
-        let less = |refusals: u32| refusals.checked_sub(1);
-        match self.refusals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less) {
+        let decrement = |remaining: u32| remaining.checked_sub(1);
+        match self.refusals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement) {
             Ok(_) => {
                 let source = io::Error::other("injected");
                 Err(EngineError::Io { action, path: PathBuf::from("state"), source })
@@ -167,18 +167,18 @@ impl MemoryEngine {
     pub fn crash(&self, mut keep: impl FnMut(GroupId, usize) -> usize) -> Self {
         let mut groups = BTreeMap::new();
         for (&group, state) in &self.groups {
-            let left = copy(&lock(state));
-            let mut state = lock(&left);
+            let survivor = copy(&lock(state));
+            let mut state = lock(&survivor);
             let unsynced = state.undo.len();
             state.roll_back(unsynced - keep(group, unsynced).min(unsynced));
             state.undo.clear();
             state.persisted = state.applied;
             state.fold();
             drop(state);
-            groups.insert(group, left);
+            groups.insert(group, survivor);
         }
-        let (aside, refusals) = (copies(&self.aside), Arc::clone(&self.refusals));
-        Self { groups, installing: BTreeMap::new(), aside, refusals }
+        let (quarantined, refusals) = (copies(&self.aside), Arc::clone(&self.refusals));
+        Self { groups, installing: BTreeMap::new(), aside: quarantined, refusals }
     }
 }
 
@@ -201,14 +201,14 @@ impl Engine for MemoryEngine {
     }
 
     fn put_aside(&mut self, group: GroupId) -> Result<Option<PathBuf>, EngineError> {
-        self.call("put aside")?;
+        self.call("quarantine")?;
         let Some(state) = self.groups.remove(&group) else { return Ok(None) };
         lock(&state).presence.end();
-        let left = copy(&lock(&state));
-        if lock(&left).applied == LogId::ZERO {
+        let quarantined = copy(&lock(&state));
+        if lock(&quarantined).applied == LogId::ZERO {
             return Ok(None);
         }
-        self.aside.insert(group, left);
+        self.aside.insert(group, quarantined);
         Ok(Some(PathBuf::from(format!("g{group}.damaged"))))
     }
 
@@ -218,14 +218,14 @@ impl Engine for MemoryEngine {
         fits: impl Fn(LogId) -> bool,
     ) -> Result<TakenBack, EngineError> {
         let has_state = |state: &Arc<Mutex<MemoryState>>| lock(state).applied != LogId::ZERO;
-        let Some(aside) = self.aside.get(&group) else { return Ok(TakenBack::No) };
+        let Some(quarantined) = self.aside.get(&group) else { return Ok(TakenBack::No) };
         if self.groups.get(&group).is_some_and(has_state) {
             return Ok(TakenBack::No);
         }
         if let Err(error) = self.call("read") {
             return Ok(TakenBack::Unreadable(error));
         }
-        if lock(aside).is_damaged || !fits(lock(aside).applied) {
+        if lock(quarantined).is_damaged || !fits(lock(quarantined).applied) {
             return Ok(TakenBack::No);
         }
         let state = self.aside.remove(&group).unwrap_or_default();

@@ -32,7 +32,7 @@ impl<'a> Merge<'a> {
         let mut newest: Option<(usize, &Bytes)> = None;
         for (source, head) in self.heads.iter().enumerate() {
             if let Some((key, _)) = head
-                && newest.is_none_or(|(_, least)| key < least)
+                && newest.is_none_or(|(_, smallest)| key < smallest)
             {
                 newest = Some((source, key));
             }

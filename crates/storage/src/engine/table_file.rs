@@ -27,22 +27,22 @@ pub struct TableFile {
 }
 
 impl TableFile {
-    /// Verifies the file, and returns the offset of the first corruption, if any. Calls `paced`
+    /// Verifies the file, and returns the offset of the first corruption, if any. Calls `on_read`
     /// with the size of each read, for rate limiting.
     ///
     /// # Errors
     /// Returns I/O errors, including [`io::ErrorKind::NotFound`] if the table has since been
     /// removed.
-    pub fn first_damage(&self, mut paced: impl FnMut(usize)) -> io::Result<Option<u64>> {
+    pub fn first_damage(&self, mut on_read: impl FnMut(usize)) -> io::Result<Option<u64>> {
         let file = File::open(&self.path)?;
-        let (mut hash, mut offset, mut piece) = (Xxh3::new(), 0, vec![0; PIECE]);
+        let (mut hash, mut offset, mut buffer) = (Xxh3::new(), 0, vec![0; PIECE]);
         loop {
-            match file.read_at(&mut piece, offset)? {
+            match file.read_at(&mut buffer, offset)? {
                 0 => break,
                 read => {
-                    hash.update(piece.get(..read).unwrap_or_default());
+                    hash.update(buffer.get(..read).unwrap_or_default());
                     offset += read as u64;
-                    paced(read);
+                    on_read(read);
                 }
             }
         }
@@ -65,15 +65,15 @@ fn first_bad_block(file: &File) -> io::Result<u64> {
         }
         let (front, back) = header.split_at(BLOCK_HEADER - 4);
         let checksum = xxh3_128(front) as u32;
-        let number =
-            |bytes: &[u8]| bytes.iter().rev().fold(0, |sum, byte| sum << 8 | u128::from(*byte));
-        let length = number(&front[21..25]) as usize;
-        if number(back) != u128::from(checksum) || length as u64 > file.metadata()?.len() {
+        let decode_le =
+            |bytes: &[u8]| bytes.iter().rev().fold(0, |value, byte| value << 8 | u128::from(*byte));
+        let length = decode_le(&front[21..25]) as usize;
+        if decode_le(back) != u128::from(checksum) || length as u64 > file.metadata()?.len() {
             return Ok(offset);
         }
         let mut data = vec![0; length];
         let read = file.read_at(&mut data, offset + BLOCK_HEADER as u64)?;
-        if read < length || xxh3_128(&data) != number(&front[5..21]) {
+        if read < length || xxh3_128(&data) != decode_le(&front[5..21]) {
             return Ok(offset);
         }
         offset += (BLOCK_HEADER + length) as u64;

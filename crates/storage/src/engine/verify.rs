@@ -44,9 +44,9 @@ pub struct GroupState {
 /// Fails if a directory cannot be read or the links cannot be created.
 pub fn verify_states(state: &Path, scratch: &Path) -> io::Result<Vec<GroupState>> {
     let mut states = Vec::new();
-    let mut names: Vec<_> = fs::read_dir(state)?.collect::<io::Result<Vec<_>>>()?;
-    names.sort_by_key(fs::DirEntry::file_name);
-    for entry in names {
+    let mut entries: Vec<_> = fs::read_dir(state)?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_key(fs::DirEntry::file_name);
+    for entry in entries {
         let name = entry.file_name();
         let Some((group, number)) = name.to_str().and_then(parse_name) else { continue };
         let (path, links) = (entry.path(), scratch.join(&name));
@@ -64,24 +64,24 @@ fn verify_state(
     links: &Path,
 ) -> io::Result<GroupState> {
     let (damage, unread) = (Vec::new(), Vec::new());
-    let mut found =
+    let mut report =
         GroupState { group, number, path, applied: None, tables: 0, bytes: 0, damage, unread };
-    let files = match corruption::files(&found.path) {
+    let files = match corruption::files(&report.path) {
         Ok(files) => files,
-        Err(flaw) => {
-            found.add(flaw);
-            return Ok(found);
+        Err(problem) => {
+            report.add(problem);
+            return Ok(report);
         }
     };
     for file in files {
-        found.tables += 1;
-        found.bytes += fs::metadata(&file.path).map_or(0, |data| data.len());
-        if let Err(flaw) = corruption::table(&file) {
-            found.add(flaw);
+        report.tables += 1;
+        report.bytes += fs::metadata(&file.path).map_or(0, |data| data.len());
+        if let Err(problem) = corruption::table(&file) {
+            report.add(problem);
         }
     }
-    if !found.damage.is_empty() || !found.unread.is_empty() {
-        return Ok(found);
+    if !report.damage.is_empty() || !report.unread.is_empty() {
+        return Ok(report);
     }
     let trees = Arc::new(Trees::new(0, OPEN_FILES));
     let applied = catch_unwind(AssertUnwindSafe(|| {
@@ -90,17 +90,17 @@ fn verify_state(
         tree.applied()
     }));
     match applied {
-        Ok(Ok(applied)) => found.applied = applied,
+        Ok(Ok(applied)) => report.applied = applied,
         // All checksums matched, so this error does not indicate corruption.
-        Ok(Err(error)) => found.unread.push((found.path.clone(), corruption::describe(&error))),
-        Err(_) => found.unread.push((found.path.clone(), "lsm-tree panicked".to_owned())),
+        Ok(Err(error)) => report.unread.push((report.path.clone(), corruption::describe(&error))),
+        Err(_) => report.unread.push((report.path.clone(), "lsm-tree panicked".to_owned())),
     }
-    Ok(found)
+    Ok(report)
 }
 
 impl GroupState {
-    fn add(&mut self, flaw: Flaw) {
-        match flaw {
+    fn add(&mut self, problem: Flaw) {
+        match problem {
             Flaw::Damaged(file, offset, detail) => self.damage.push((file, offset, detail)),
             Flaw::Unreadable(file, error) => self.unread.push((file, error.to_string())),
         }

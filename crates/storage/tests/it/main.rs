@@ -36,8 +36,8 @@ fn me() -> Member {
     Member::new(NodeId(1), Incarnation(7), ReplicaId(1))
 }
 
-fn open_log(disk: &SimDisk, life: u64) -> (Log<SimDisk>, BTreeMap<GroupId, Recovered<Bytes>>) {
-    let next = AtomicU64::new(life << 32);
+fn open_log(disk: &SimDisk, boot: u64) -> (Log<SimDisk>, BTreeMap<GroupId, Recovered<Bytes>>) {
+    let next = AtomicU64::new(boot << 32);
     let config = LogConfig {
         segment_bytes: 24 << 10,
         reserve_bytes: 0,
@@ -45,15 +45,15 @@ fn open_log(disk: &SimDisk, life: u64) -> (Log<SimDisk>, BTreeMap<GroupId, Recov
         random: Arc::new(move || next.fetch_add(1, Ordering::Relaxed)),
         ..LogConfig::new(Incarnation(7))
     };
-    Log::open(disk.clone(), Path::new("/log"), config).expect("a legitimate state opens")
+    Log::open(disk.clone(), Path::new("/log"), config).expect("the log opens after a crash")
 }
 
 /// The key of the row that counts applied commands.
 const COUNT: &[u8] = b"count";
 
 impl<S: GroupStore> Node<S> {
-    fn start<E: Engine<Store = S>>(disk: &SimDisk, engine: &mut E, life: u64) -> Self {
-        let (mut log, mut groups) = open_log(disk, life);
+    fn start<E: Engine<Store = S>>(disk: &SimDisk, engine: &mut E, boot: u64) -> Self {
+        let (mut log, mut groups) = open_log(disk, boot);
         let mut recovered = match groups.remove(&GROUP) {
             Some(recovered) => recovered,
             None => {
@@ -67,8 +67,8 @@ impl<S: GroupStore> Node<S> {
         let last = recovered.entries.last().map_or(base, |entry| entry.id);
         assert!(fits(store.applied(), base, last), "{} in {base} to {last}", store.applied());
         recovered.applied = store.applied().index;
-        let now = Instant(life * 1_000_000_000);
-        let raft = Raft::new(Config::new(me()), recovered, life, now).unwrap();
+        let now = Instant(boot * 1_000_000_000);
+        let raft = Raft::new(Config::new(me()), recovered, boot, now).unwrap();
         let (batches, receipts, applied) = (Vec::new(), Vec::new(), Vec::new());
         let mut node = Self { raft, log, store, now, batches, receipts, applied };
         node.now = node.raft.next_deadline();
@@ -122,9 +122,9 @@ impl<S: GroupStore> Node<S> {
             *proposed += 1;
             let command = Bytes::from(format!("{proposed:200}"));
             self.raft.propose(self.now, command).unwrap();
-            let done = self.drain();
+            let result = self.drain();
             acknowledged.append(&mut self.applied);
-            if done.is_err() {
+            if result.is_err() {
                 break;
             }
             if step % 10 == 9 {
@@ -144,43 +144,44 @@ fn count(store: &impl Store) -> usize {
 fn rows(store: &impl Store) -> BTreeSet<u64> {
     let mut rows = store.range(b"", b"z", usize::MAX).unwrap();
     rows.retain(|(key, _)| key != COUNT);
-    assert_eq!(rows.len(), count(store), "commands in the state, and how often one was applied");
+    assert_eq!(rows.len(), count(store), "a command was applied more than once");
     rows.iter().map(|row| std::str::from_utf8(&row.0).unwrap().trim().parse().unwrap()).collect()
 }
 
 fn lives(seed: u64, sync_lies: bool) -> Result<(), String> {
     let (mut disk, mut engine) = (SimDisk::new(), MemoryEngine::new());
     let (mut acknowledged, mut proposed) = (Vec::new(), 0_u64);
-    for life in 1..12_u64 {
-        let mut node = Node::start(&disk, &mut engine, life);
-        let found = rows(&node.store);
-        let lost: Vec<_> = acknowledged.iter().filter(|number| !found.contains(number)).collect();
+    for boot in 1..12_u64 {
+        let mut node = Node::start(&disk, &mut engine, boot);
+        let commands = rows(&node.store);
+        let lost: Vec<_> =
+            acknowledged.iter().filter(|number| !commands.contains(number)).collect();
         if !lost.is_empty() {
-            return Err(format!("seed {seed}, life {life}: {lost:?} are lost"));
+            return Err(format!("seed {seed}, boot {boot}: {lost:?} are lost"));
         }
-        disk.set_sync_lies(sync_lies && life > 1);
+        disk.set_sync_lies(sync_lies && boot > 1);
         disk.cut_power_after(40 + seed * 7 % 200);
         node.work(&mut proposed, &mut acknowledged);
-        assert!(life == 1 || node.raft.status().first > Index(1), "the log is never compacted");
-        disk = disk.crash(Crash::Seed(seed * 1000 + life));
-        engine = engine.crash(|_, unsynced| (seed + life) as usize % (unsynced + 1));
+        assert!(boot == 1 || node.raft.status().first > Index(1), "the log is never compacted");
+        disk = disk.crash(Crash::Seed(seed * 1000 + boot));
+        engine = engine.crash(|_, unsynced| (seed + boot) as usize % (unsynced + 1));
     }
     Ok(())
 }
 
 #[test]
-fn what_was_acknowledged_outlives_power_cuts() {
+fn acknowledged_writes_survive_power_loss() {
     for seed in 0..40 {
         lives(seed, false).unwrap();
     }
 }
 
 #[test]
-fn with_the_sync_taken_out_something_acknowledged_is_lost() {
+fn ignored_sync_loses_acknowledged_writes() {
     // A disk that ignores syncs may also lose so much that the log or the state fails to open.
-    let noticed = (0..10).filter(|&seed| {
+    let detected = (0..10).filter(|&seed| {
         let result = std::panic::catch_unwind(|| lives(seed, true));
         !matches!(result, Ok(Ok(())))
     });
-    assert!(noticed.count() > 5);
+    assert!(detected.count() > 5);
 }

@@ -21,16 +21,16 @@ const PAGE: usize = 512;
 
 type Files = BTreeMap<String, Vec<u8>>;
 
-fn open_engine(directory: &TempDir) -> FjallEngine {
+fn open_engine(dir: &TempDir) -> FjallEngine {
     let config =
         FjallConfig { overlay_bytes: 1 << 20, cache_bytes: 1 << 12, block_cache_bytes: 1 << 20 };
-    let engine = FjallEngine::open(directory.path(), config).unwrap();
-    assert!(engine.damaged().is_empty(), "what was synced is whole: {:?}", engine.damaged());
+    let engine = FjallEngine::open(dir.path(), config).unwrap();
+    assert!(engine.damaged().is_empty(), "synced data is corrupt: {:?}", engine.damaged());
     engine
 }
 
-fn files_of(folder: &Path, prefix: &str, files: &mut Files) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn files_of(dir: &Path, prefix: &str, files: &mut Files) {
+    for entry in fs::read_dir(dir).unwrap() {
         let entry = entry.unwrap();
         let name = format!("{prefix}{}", entry.file_name().to_str().unwrap());
         if entry.path().is_dir() {
@@ -41,79 +41,80 @@ fn files_of(folder: &Path, prefix: &str, files: &mut Files) {
     }
 }
 
-fn all_files(directory: &TempDir) -> Files {
+fn all_files(dir: &TempDir) -> Files {
     let mut files = Files::new();
-    files_of(directory.path(), "", &mut files);
+    files_of(dir.path(), "", &mut files);
     files
 }
 
 /// Returns a randomly torn version of an unsynced file.
-fn torn(bytes: &[u8], chance: &mut SplitMix64) -> Option<Vec<u8>> {
+fn torn(bytes: &[u8], rng: &mut SplitMix64) -> Option<Vec<u8>> {
     let mut torn = bytes.to_vec();
-    match chance.below(4) {
+    match rng.below(4) {
         0 => return None,
-        1 => torn.truncate(chance.below(bytes.len() as u64) as usize),
-        2 => torn.chunks_mut(PAGE).filter(|_| chance.below(2) == 0).for_each(|page| page.fill(0)),
+        1 => torn.truncate(rng.below(bytes.len() as u64) as usize),
+        2 => torn.chunks_mut(PAGE).filter(|_| rng.below(2) == 0).for_each(|page| page.fill(0)),
         _ => {}
     }
     Some(torn)
 }
 
 /// Rewrites the directory as if the power had failed during the flush from `old` to `new`.
-fn cut(directory: &TempDir, old: &Files, new: &Files, chance: &mut SplitMix64) {
-    let stage = chance.below(4);
-    let mut left = old.clone();
+fn cut(dir: &TempDir, old: &Files, new: &Files, rng: &mut SplitMix64) {
+    let stage = rng.below(4);
+    let mut surviving = old.clone();
     for (name, bytes) in new.iter().filter(|(name, bytes)| old.get(*name) != Some(bytes)) {
         let is_synced = match name.rsplit('/').next() {
             Some("current") => stage == 3,
             _ if name.contains("/tables/") => stage >= 1,
             _ => stage >= 2,
         };
-        let is_replaced_whole = name.ends_with("/current");
-        let kept = match is_synced {
+        let is_atomic = name.ends_with("/current");
+        let content = match is_synced {
             true => Some(bytes.clone()),
-            false if is_replaced_whole => {
+            false if is_atomic => {
                 // The rename may have happened if all earlier writes completed.
-                if stage == 2 && chance.below(2) == 0 { Some(bytes.clone()) } else { None }
+                if stage == 2 && rng.below(2) == 0 { Some(bytes.clone()) } else { None }
             }
-            false => torn(bytes, chance),
+            false => torn(bytes, rng),
         };
-        kept.map(|kept| left.insert(name.clone(), kept));
+        content.map(|content| surviving.insert(name.clone(), content));
     }
-    fs::remove_dir_all(directory.path()).unwrap();
-    for (name, bytes) in left {
-        let path = directory.path().join(name);
+    fs::remove_dir_all(dir.path()).unwrap();
+    for (name, bytes) in surviving {
+        let path = dir.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, bytes).unwrap();
     }
 }
 
 fn lives_with_files(seed: u64) -> u64 {
-    let chance = &mut SplitMix64::new(seed);
-    let (mut disk, directory) = (SimDisk::new(), tempfile::tempdir().unwrap());
+    let rng = &mut SplitMix64::new(seed);
+    let (mut disk, dir) = (SimDisk::new(), tempfile::tempdir().unwrap());
     let (mut acknowledged, mut proposed) = (Vec::new(), 0_u64);
-    for life in 1..=LIVES {
-        let mut engine = open_engine(&directory);
-        let mut node = Node::start(&disk, &mut engine, life);
-        let found = rows(&node.store);
-        let lost: Vec<_> = acknowledged.iter().filter(|number| !found.contains(number)).collect();
-        assert!(lost.is_empty(), "seed {seed}, life {life}: {lost:?} are lost");
-        disk.cut_power_after(40 + chance.below(200));
+    for boot in 1..=LIVES {
+        let mut engine = open_engine(&dir);
+        let mut node = Node::start(&disk, &mut engine, boot);
+        let commands = rows(&node.store);
+        let lost: Vec<_> =
+            acknowledged.iter().filter(|number| !commands.contains(number)).collect();
+        assert!(lost.is_empty(), "seed {seed}, boot {boot}: {lost:?} are lost");
+        disk.cut_power_after(40 + rng.below(200));
         node.work(&mut proposed, &mut acknowledged);
-        let old = all_files(&directory);
+        let old = all_files(&dir);
         // The power fails during this flush, so its completion is never reported.
         node.store.persister().persist().unwrap();
         drop((node, engine));
-        let new = all_files(&directory);
-        cut(&directory, &old, &new, chance);
-        disk = disk.crash(Crash::Seed(seed * 1000 + life));
+        let new = all_files(&dir);
+        cut(&dir, &old, &new, rng);
+        disk = disk.crash(Crash::Seed(seed * 1000 + boot));
     }
     LIVES
 }
 
 // 550 power losses in a release build.
 #[test]
-fn power_cuts_under_the_real_engine_lose_nothing_acknowledged() {
+fn lsm_engine_survives_power_loss() {
     let seeds = if cfg!(debug_assertions) { 6 } else { 50 };
     let cuts: u64 = (0..seeds).map(lives_with_files).sum();
     println!("{cuts} power cuts");

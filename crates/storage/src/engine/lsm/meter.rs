@@ -60,10 +60,10 @@ impl EngineMeter {
         }
     }
 
-    /// Pauses non-urgent flushes and compactions for `time`, while clients are blocked on a few log
-    /// entries.
-    pub fn hush(&self, time: Duration) {
-        self.trees.pause.extend(time);
+    /// Pauses non-urgent flushes and compactions for `duration`, while clients are blocked on a few
+    /// log entries.
+    pub fn hush(&self, duration: Duration) {
+        self.trees.pause.extend(duration);
     }
 
     /// Returns whether background I/O is paused.

@@ -1,9 +1,9 @@
 //! Startup recovery of states, and quarantine.
 //!
 //! A state is quarantined as `gG.N.damaged` only if a checksum mismatch or a structural error
-//! [proves](crate::engine::corruption) that it is corrupt, or if it contradicts the log. It is kept until
-//! its group has a state again. A quarantined state that verifies at a later startup is restored,
-//! since the cause may have been transient.
+//! [proves](crate::engine::corruption) that it is corrupt, or if it contradicts the log. It is kept
+//! until its group has a state again. A quarantined state that verifies at a later startup is
+//! restored, since the cause may have been transient.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -48,21 +48,21 @@ pub(super) struct RecoveredTrees {
 /// one. Removes the others, which an interrupted installation left behind, and quarantines corrupt
 /// trees.
 pub(super) fn choose_trees(path: &Path, trees: &Arc<Trees>) -> Result<RecoveredTrees, EngineError> {
-    let mut found: BTreeMap<(GroupId, u64), PathBuf> = BTreeMap::new();
-    let mut aside: BTreeMap<GroupId, Vec<PathBuf>> = BTreeMap::new();
-    let mut last = 0;
+    let mut candidates: BTreeMap<(GroupId, u64), PathBuf> = BTreeMap::new();
+    let mut quarantined: BTreeMap<GroupId, Vec<PathBuf>> = BTreeMap::new();
+    let mut last_number = 0;
     for name in RealDisk.list(path).map_err(io("list", path))? {
         let file = path.join(&name);
-        let plain = name.strip_suffix(DAMAGED).unwrap_or(&name);
+        let stem = name.strip_suffix(DAMAGED).unwrap_or(&name);
         if name.ends_with(GONE) {
             // A previous engine instance in this process may still be removing it.
             RealDisk.remove_dir(&file).map_err(io("remove", &file))?;
-        } else if let Some((group, number)) = parse_name(plain) {
-            last = last.max(number);
-            if plain == name {
-                found.insert((group, number), file);
+        } else if let Some((group, number)) = parse_name(stem) {
+            last_number = last_number.max(number);
+            if stem == name {
+                candidates.insert((group, number), file);
             } else {
-                aside.entry(group).or_default().push(file);
+                quarantined.entry(group).or_default().push(file);
             }
         }
     }
@@ -70,7 +70,7 @@ pub(super) fn choose_trees(path: &Path, trees: &Arc<Trees>) -> Result<RecoveredT
     RealDisk.sync_dir(path).map_err(io("sync", path))?;
     let mut chosen: BTreeMap<GroupId, (bool, Tree)> = BTreeMap::new();
     let mut damaged = BTreeMap::new();
-    for ((group, number), path) in found {
+    for ((group, number), path) in candidates {
         let (tree, complete) = match open_checked(trees, &path, group, number)? {
             Opened::Whole(tree, complete) => (tree, complete),
             Opened::Empty => {
@@ -92,7 +92,7 @@ pub(super) fn choose_trees(path: &Path, trees: &Arc<Trees>) -> Result<RecoveredT
         dropped.map_or(Ok(()), FjallEngine::remove)?;
     }
     let groups = chosen.into_iter().map(|(group, (_, tree))| (group, tree)).collect();
-    Ok(RecoveredTrees { groups, damaged, aside, last })
+    Ok(RecoveredTrees { groups, damaged, aside: quarantined, last: last_number })
 }
 
 enum Opened {
@@ -111,9 +111,9 @@ fn open_checked(
     number: u64,
 ) -> Result<Opened, EngineError> {
     remove_temporary(path).map_err(io("clean up", path))?;
-    let mut tries = 0;
+    let mut attempts = 0;
     loop {
-        tries += 1;
+        attempts += 1;
         // `lsm-tree` asserts on file contents, so treat a panic as an error.
         let opened = catch_unwind(AssertUnwindSafe(|| {
             match corruption::manifest(path) {
@@ -135,22 +135,22 @@ fn open_checked(
             }
             Err(detail) => detail,
         };
-        if let Some(proof) = corruption::proof_of(path)? {
-            return Ok(Opened::Damaged(proof));
+        if let Some(corruption_detail) = corruption::proof_of(path)? {
+            return Ok(Opened::Damaged(corruption_detail));
         }
         // The state verified, so the error may have been transient. Retry.
-        if tries >= TRIES {
+        if attempts >= TRIES {
             return Err(EngineError::Failed { action: "open", group, detail, full: false });
         }
     }
 }
 
 fn rename_aside(path: &Path) -> Result<PathBuf, EngineError> {
-    let mut aside = path.to_path_buf().into_os_string();
-    aside.push(DAMAGED);
-    let aside = PathBuf::from(aside);
-    rename(path, &aside)?;
-    Ok(aside)
+    let mut quarantined = path.to_path_buf().into_os_string();
+    quarantined.push(DAMAGED);
+    let quarantined = PathBuf::from(quarantined);
+    rename(path, &quarantined)?;
+    Ok(quarantined)
 }
 
 /// Renames a file or directory durably.
@@ -192,27 +192,27 @@ impl FjallEngine {
         group: GroupId,
         fits: impl Fn(LogId) -> bool,
     ) -> Result<TakenBack, EngineError> {
-        let Some(asides) = self.aside.get(&group).cloned() else { return Ok(TakenBack::No) };
+        let Some(candidates) = self.aside.get(&group).cloned() else { return Ok(TakenBack::No) };
         let has_state = |tree: &Tree| !tree.applied().is_ok_and(|applied| applied.is_none());
         if self.groups.get(&group).is_some_and(has_state) {
             return Ok(TakenBack::No);
         }
-        for aside in asides.into_iter().rev() {
-            match corruption::proof_of(&aside) {
+        for quarantined in candidates.into_iter().rev() {
+            match corruption::proof_of(&quarantined) {
                 Ok(None) => {}
                 Ok(Some(_)) => continue,
                 Err(error) => return Ok(TakenBack::Unreadable(error)),
             }
             let tree = self.create(group);
-            rename(&aside, &tree.path)?;
+            rename(&quarantined, &tree.path)?;
             match open_checked(&self.trees, &tree.path, group, tree.number)? {
-                Opened::Whole(tree, _) if tree.applied().is_ok_and(|it| it.is_some_and(&fits)) => {
+                Opened::Whole(tree, _) if tree.applied().is_ok_and(|id| id.is_some_and(&fits)) => {
                     if let Some(empty) = self.groups.insert(group, tree) {
                         Self::remove(empty)?;
                     }
-                    return Ok(TakenBack::Yes(aside));
+                    return Ok(TakenBack::Yes(quarantined));
                 }
-                _ => rename(&tree.path, &aside)?,
+                _ => rename(&tree.path, &quarantined)?,
             }
         }
         Ok(TakenBack::No)

@@ -81,14 +81,14 @@ impl Cache {
     /// Returns whether the key was offered recently, and records this offer.
     fn is_seen(&mut self, key: &[u8]) -> bool {
         // Roughly one fingerprint per row that fits, at a small fraction of the cache size.
-        let marks = (self.limit / ROW_OVERHEAD / 2).max(1);
-        if self.seen.len() != marks {
-            self.seen = vec![0; marks];
+        let capacity = (self.limit / ROW_OVERHEAD / 2).max(1);
+        if self.seen.len() != capacity {
+            self.seen = vec![0; capacity];
         }
         let hash = self.hashing.hash_one(key);
-        let mark = (hash >> 48) as u16 | 1;
-        let place = (hash & 0xFFFF_FFFF) as usize % marks;
-        std::mem::replace(&mut self.seen[place], mark) == mark
+        let fingerprint = (hash >> 48) as u16 | 1;
+        let index = (hash & 0xFFFF_FFFF) as usize % capacity;
+        std::mem::replace(&mut self.seen[index], fingerprint) == fingerprint
     }
 
     /// Inserts a row, replacing any entry for its key.
@@ -113,8 +113,8 @@ impl Cache {
 
     /// Removes the entry for `key`, if any.
     pub(crate) fn forget(&mut self, key: &[u8]) {
-        if let Some(&place) = self.places.get(key) {
-            self.remove(place);
+        if let Some(&index) = self.places.get(key) {
+            self.remove(index);
         }
     }
 
@@ -144,13 +144,13 @@ impl Cache {
     }
 
     /// Removes a row, and swaps the last one into its slot.
-    fn remove(&mut self, place: usize) {
-        let gone = self.slots.swap_remove(place);
-        self.places.remove(&gone.key);
-        deferred_drop::end(gone.row, None);
-        self.bytes -= gone.cost;
-        if let Some(moved) = self.slots.get(place) {
-            self.places.insert(moved.key.clone(), place);
+    fn remove(&mut self, index: usize) {
+        let removed = self.slots.swap_remove(index);
+        self.places.remove(&removed.key);
+        deferred_drop::end(removed.row, None);
+        self.bytes -= removed.cost;
+        if let Some(moved) = self.slots.get(index) {
+            self.places.insert(moved.key.clone(), index);
         }
     }
 }
@@ -173,24 +173,24 @@ mod tests {
     }
 
     #[test]
-    fn it_stays_within_its_limit_and_keeps_what_is_used() {
+    fn stays_within_limit_and_keeps_hot_rows() {
         let mut cache = Cache::new(100_000);
         cache.insert(key(0), row(10));
         for number in 1..5000 {
             cache.insert(key(number), row(number % 300));
             assert!(cache.bytes <= 100_000);
-            assert_eq!(cache.get(&key(0)), Some(row(10)), "in use, but gone after {number}");
+            assert_eq!(cache.get(&key(0)), Some(row(10)), "hot row evicted after {number}");
             assert_eq!(cache.places.len(), cache.slots.len());
         }
         let bytes: usize = cache.slots.iter().map(|slot| slot.cost).sum();
         assert_eq!(cache.bytes, bytes);
-        for (place, slot) in cache.slots.iter().enumerate() {
-            assert_eq!(cache.places[&slot.key], place);
+        for (index, slot) in cache.slots.iter().enumerate() {
+            assert_eq!(cache.places[&slot.key], index);
         }
     }
 
     #[test]
-    fn a_row_takes_the_place_of_the_one_before() {
+    fn insert_replaces_existing_row() {
         let mut cache = Cache::new(10_000);
         for number in 0..20 {
             cache.insert(key(number), row(10));
@@ -209,26 +209,29 @@ mod tests {
     }
 
     #[test]
-    fn where_rows_have_to_go_what_is_read_once_does_not_come_in() {
+    fn full_cache_admits_on_second_access() {
         let mut cache = Cache::new(100_000);
         (0..20).for_each(|number| cache.offer(&key(number), row(10).as_ref()));
-        assert!((0..20).all(|number| cache.get(&key(number)).is_some()), "there is room");
+        assert!(
+            (0..20).all(|number| cache.get(&key(number)).is_some()),
+            "the cache is not full yet"
+        );
         (20..5000).for_each(|number| cache.offer(&key(number), row(10).as_ref()));
-        let kept = (0..20).filter(|number| cache.get(&key(*number)).is_some()).count();
-        assert!(kept > 15, "a walk has put out {} of 20", 20 - kept);
+        let retained = (0..20).filter(|number| cache.get(&key(*number)).is_some()).count();
+        assert!(retained > 15, "a scan evicted {} of 20", 20 - retained);
         cache.offer(&key(9000), row(10).as_ref());
         assert_eq!(cache.get(&key(9000)), None);
         cache.offer(&key(9000), row(10).as_ref());
         assert_eq!(cache.get(&key(9000)), Some(row(10)));
         // A write must replace the cached row even if the cache is full.
-        let known = (0..20).find(|number| cache.get(&key(*number)).is_some()).unwrap();
-        cache.offer(&key(known), row(20).as_ref());
-        assert_eq!(cache.get(&key(known)), Some(row(20)));
+        let cached = (0..20).find(|number| cache.get(&key(*number)).is_some()).unwrap();
+        cache.offer(&key(cached), row(20).as_ref());
+        assert_eq!(cache.get(&key(cached)), Some(row(20)));
         assert!(cache.bytes <= 100_000);
     }
 
     #[test]
-    fn rows_beyond_the_limit_are_not_kept() {
+    fn oversized_row_is_not_cached() {
         let mut cache = Cache::new(0);
         cache.insert(key(1), row(10));
         assert_eq!(cache.get(&key(1)), None);

@@ -51,12 +51,12 @@ impl Rows {
         self.0.last().map_or(0, |last| (self.0.len() - 1) * PIECE + last.len())
     }
 
-    pub(crate) fn at(&self, at: usize) -> &Row {
-        &self.0[at / PIECE][at % PIECE]
+    pub(crate) fn at(&self, index: usize) -> &Row {
+        &self.0[index / PIECE][index % PIECE]
     }
 
-    fn at_mut(&mut self, at: usize) -> &mut Row {
-        &mut self.0[at / PIECE][at % PIECE]
+    fn at_mut(&mut self, index: usize) -> &mut Row {
+        &mut self.0[index / PIECE][index % PIECE]
     }
 
     fn push(&mut self, row: Row) -> &Row {
@@ -65,19 +65,19 @@ impl Rows {
             let is_first = self.0.is_empty();
             self.0.push(if is_first { Vec::new() } else { Vec::with_capacity(PIECE) });
         }
-        let piece = self.0.len() - 1;
-        self.0[piece].push(row);
-        let at = self.0[piece].len() - 1;
-        &self.0[piece][at]
+        let chunk = self.0.len() - 1;
+        self.0[chunk].push(row);
+        let index = self.0[chunk].len() - 1;
+        &self.0[chunk][index]
     }
 }
 
 impl Layer {
     /// Creates an empty layer that uses the given hasher.
-    pub(crate) fn new(hashing: &RandomState) -> Self {
+    pub(crate) fn new(hasher: &RandomState) -> Self {
         Self {
             places: HashTable::new(),
-            hashing: hashing.clone(),
+            hashing: hasher.clone(),
             rows: Rows::default(),
             bytes: 0,
             order: OnceLock::new(),
@@ -88,20 +88,20 @@ impl Layer {
     pub(crate) fn insert(&mut self, key: Bytes, row: Option<Stored>) -> Option<&[u8]> {
         let hash = self.hashing.hash_one(&key[..]);
         let rows = &mut self.rows;
-        let is_it = |&at: &usize| {
-            let row = rows.at(at);
+        let is_match = |&index: &usize| {
+            let row = rows.at(index);
             row.hash == hash && row.key.bytes() == &key
         };
-        if let Some(&at) = self.places.find(hash, is_it) {
+        if let Some(&index) = self.places.find(hash, is_match) {
             self.bytes += row.as_ref().map_or(0, Stored::weight);
-            let own = &mut rows.at_mut(at).row;
-            let before = std::mem::replace(own, row);
-            self.bytes -= before.as_ref().map_or(0, Stored::weight);
-            deferred_drop::end(before, own.as_ref());
+            let slot = &mut rows.at_mut(index).row;
+            let previous = std::mem::replace(slot, row);
+            self.bytes -= previous.as_ref().map_or(0, Stored::weight);
+            deferred_drop::end(previous, slot.as_ref());
             return None;
         }
         self.bytes += cost(&key, row.as_ref());
-        self.places.insert_unique(hash, rows.len(), |&at| rows.at(at).hash);
+        self.places.insert_unique(hash, rows.len(), |&index| rows.at(index).hash);
         let row = self.rows.push(Row { hash, key: RowKey::new(key), row });
         Some(row.key.bytes())
     }
@@ -113,33 +113,33 @@ impl Layer {
 
     /// Looks up `key` by its precomputed hash.
     pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<&Row> {
-        let is_it = |&at: &usize| {
-            let row = self.rows.at(at);
+        let is_match = |&index: &usize| {
+            let row = self.rows.at(index);
             row.hash == hash && row.key.bytes() == key
         };
-        self.places.find(hash, is_it).map(|&at| self.rows.at(at))
+        self.places.find(hash, is_match).map(|&index| self.rows.at(index))
     }
 
     /// Returns the rows with `from <= key < to`. The layer must be frozen.
     pub(crate) fn range<'a>(&'a self, from: &[u8], to: &[u8]) -> Source<'a> {
         let order = self.order();
-        let before = |bound: &[u8]| {
+        let lower_bound = |bound: &[u8]| {
             let bound = SearchKey::new(bound);
-            order.partition_point(|&at| self.rows.at(at).key.is_before(&bound))
+            order.partition_point(|&index| self.rows.at(index).key.is_before(&bound))
         };
-        let (start, end) = (before(from), before(to));
-        Box::new(order[start..end.max(start)].iter().map(|&at| Ok(self.rows.at(at).pair())))
+        let (start, end) = (lower_bound(from), lower_bound(to));
+        Box::new(order[start..end.max(start)].iter().map(|&index| Ok(self.rows.at(index).pair())))
     }
 
     /// Returns all rows in key order. The layer must be frozen.
     pub(crate) fn all(&self) -> Source<'_> {
-        Box::new(self.order().iter().map(|&at| Ok(self.rows.at(at).pair())))
+        Box::new(self.order().iter().map(|&index| Ok(self.rows.at(index).pair())))
     }
 
     fn order(&self) -> &[usize] {
         self.order.get_or_init(|| {
             let mut order: Vec<usize> = (0..self.rows.len()).collect();
-            order.sort_unstable_by(|&one, &two| self.rows.at(one).key.cmp(&self.rows.at(two).key));
+            order.sort_unstable_by(|&a, &b| self.rows.at(a).key.cmp(&self.rows.at(b).key));
             order
         })
     }
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn it_does_what_an_ordered_map_does() {
+    fn matches_ordered_map_model() {
         let mut layer = Layer::new(&RandomState::new());
         let mut model = BTreeMap::new();
         let mut state = 7_u64;

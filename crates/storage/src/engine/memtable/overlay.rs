@@ -36,20 +36,20 @@ struct Active {
 }
 
 impl Active {
-    fn new(hashing: &RandomState) -> Self {
-        Self { layer: Layer::new(hashing), order: BTreeMap::new(), ordered: 0 }
+    fn new(hasher: &RandomState) -> Self {
+        Self { layer: Layer::new(hasher), order: BTreeMap::new(), ordered: 0 }
     }
 
     /// Returns the rows with `from <= key < to`.
     fn range<'a>(&'a mut self, from: &[u8], to: &[u8]) -> Source<'a> {
-        for at in self.ordered..self.layer.rows.len() {
-            self.order.insert(self.layer.rows.at(at).key.clone(), at);
+        for index in self.ordered..self.layer.rows.len() {
+            self.order.insert(self.layer.rows.at(index).key.clone(), index);
         }
         self.ordered = self.layer.rows.len();
         let (from, to) = (SearchKey::new(from), SearchKey::new(to));
         let bounds = (Bound::Included(from.look()), Bound::Excluded(to.look()));
-        let places = self.order.range::<dyn KeyParts, _>(bounds);
-        Box::new(places.map(|(_, &at)| Ok(self.layer.rows.at(at).pair())))
+        let entries = self.order.range::<dyn KeyParts, _>(bounds);
+        Box::new(entries.map(|(_, &index)| Ok(self.layer.rows.at(index).pair())))
     }
 }
 
@@ -76,13 +76,13 @@ pub(crate) struct Batch {
 
 impl Overlay {
     pub(crate) fn new(persisted: LogId, cache_bytes: usize) -> Self {
-        let hashing = RandomState::new();
+        let hasher = RandomState::new();
         Self {
-            active: Active::new(&hashing),
+            active: Active::new(&hasher),
             frozen: Vec::new(),
             frozen_bytes: 0,
             cache: Cache::new(cache_bytes),
-            hashing,
+            hashing: hasher,
             applied: persisted,
             persisted,
         }
@@ -146,29 +146,29 @@ impl Overlay {
     /// Freezes the active layer and returns the batch to flush, if there is any.
     pub(crate) fn unpersisted(&mut self) -> Option<Batch> {
         let layers = self.freeze();
-        let something = !layers.is_empty() || self.applied != self.persisted;
-        something.then_some(Batch { layers, applied: self.applied })
+        let is_dirty = !layers.is_empty() || self.applied != self.persisted;
+        is_dirty.then_some(Batch { layers, applied: self.applied })
     }
 
     /// Offers a flushed layer's rows to the cache, starting at index `from`, before the layer is
     /// dropped. Returns the index to continue from. A step takes a fraction of a millisecond.
     pub(crate) fn remember(&mut self, layer: &Layer, from: usize) -> Option<usize> {
-        let upto = layer.rows.len().min(from + REMEMBERED_AT_ONCE);
-        for at in from..upto {
-            let row = layer.rows.at(at);
+        let end = layer.rows.len().min(from + REMEMBERED_AT_ONCE);
+        for index in from..end {
+            let row = layer.rows.at(index);
             let is_page = row.row.as_ref().is_some_and(Row::is_page);
             if !is_page && self.active.layer.find(row.hash, row.key.bytes()).is_none() {
                 self.cache.offer(row.key.bytes(), row.row.as_ref());
             }
         }
-        (upto < layer.rows.len()).then_some(upto)
+        (end < layer.rows.len()).then_some(end)
     }
 
     /// Drops the layers of a flushed batch.
     pub(crate) fn is_persisted(&mut self, batch: &Batch) {
-        let written =
+        let is_flushed =
             |layer: &Arc<Layer>| batch.layers.iter().any(|other| Arc::ptr_eq(layer, other));
-        self.frozen.retain(|layer| !written(layer));
+        self.frozen.retain(|layer| !is_flushed(layer));
         self.frozen_bytes = self.frozen.iter().map(|layer| layer.bytes).sum();
         self.persisted = batch.applied;
     }

@@ -37,8 +37,8 @@ impl RowKey {
         &self.bytes
     }
 
-    pub(crate) fn is_before(&self, sought: &SearchKey<'_>) -> bool {
-        compare(self.parts(), sought.parts()).is_lt()
+    pub(crate) fn is_before(&self, other: &SearchKey<'_>) -> bool {
+        compare(self.parts(), other.parts()).is_lt()
     }
 }
 
@@ -130,22 +130,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_order_is_that_of_the_bytes() {
+    fn order_is_bytewise() {
         let long = vec![7; 40];
         let mut keys = vec![vec![], vec![0], vec![0, 0], vec![0; 16], vec![0; 17], vec![0xff; 3]];
         keys.extend((0..40).map(|length| long[..length].to_vec()));
-        keys.extend((0..40).map(|at| {
+        keys.extend((0..40).map(|index| {
             let mut key = long.clone();
-            key[at] = 8;
+            key[index] = 8;
             key
         }));
-        for one in &keys {
-            for two in &keys {
-                let (first, second) = (SearchKey::new(one), SearchKey::new(two));
-                let rows = RowKey::new(Bytes::copy_from_slice(one))
-                    .cmp(&RowKey::new(Bytes::copy_from_slice(two)));
-                assert_eq!(rows, one.cmp(two), "{one:?} {two:?}");
-                assert_eq!(first.look().cmp(second.look()), one.cmp(two));
+        for a in &keys {
+            for b in &keys {
+                let (first, second) = (SearchKey::new(a), SearchKey::new(b));
+                let rows = RowKey::new(Bytes::copy_from_slice(a))
+                    .cmp(&RowKey::new(Bytes::copy_from_slice(b)));
+                assert_eq!(rows, a.cmp(b), "{a:?} {b:?}");
+                assert_eq!(first.look().cmp(second.look()), a.cmp(b));
             }
         }
         let tree: BTreeMap<RowKey, usize> =

@@ -56,34 +56,34 @@ struct Deletions {
 
 impl Deletions {
     fn of(tree: &AnyTree) -> Self {
-        let mut found = Self::default();
+        let mut stats = Self::default();
         for (level, runs) in tree.current_version().iter_levels().enumerate() {
             for table in runs.iter().flat_map(|run| run.iter()) {
                 let deletions = table.metadata.tombstone_count;
-                let lowest = level == usize::from(LAST);
-                *(if lowest { &mut found.lowest } else { &mut found.above }) += deletions;
-                found.rows += table.metadata.item_count.saturating_sub(deletions);
-                found.bytes += table.metadata.file_size;
+                let is_bottom = level == usize::from(LAST);
+                *(if is_bottom { &mut stats.lowest } else { &mut stats.above }) += deletions;
+                stats.rows += table.metadata.item_count.saturating_sub(deletions);
+                stats.bytes += table.metadata.file_size;
             }
         }
-        found
+        stats
     }
 
     /// Returns whether compacting downwards would reclaim enough space. The threshold is lower on a
     /// full disk.
     fn are_many(&self, is_scarce: bool) -> bool {
         let deleted = self.above.min(self.rows);
-        let part = if is_scarce { DELETED_PART_SCARCE } else { DELETED_PART };
+        let divisor = if is_scarce { DELETED_PART_SCARCE } else { DELETED_PART };
         let bytes = u128::from(self.bytes) * u128::from(deleted) / u128::from(self.rows.max(1));
-        deleted * part >= self.rows && bytes >= u128::from(DELETED_MIN)
+        deleted * divisor >= self.rows && bytes >= u128::from(DELETED_MIN)
     }
 
     /// Returns whether the bottom level is mostly tombstones, which were moved there without being
     /// merged.
     fn are_left(&self) -> bool {
-        let all = u128::from(self.rows.saturating_add(self.lowest).max(1));
+        let total = u128::from(self.rows.saturating_add(self.lowest).max(1));
         self.lowest >= self.rows
-            && u128::from(self.bytes) * u128::from(self.lowest) / all >= u128::from(DELETED_MIN)
+            && u128::from(self.bytes) * u128::from(self.lowest) / total >= u128::from(DELETED_MIN)
     }
 }
 
@@ -96,20 +96,20 @@ impl Tree {
         // references here, so that this does not happen under the tree's lock and block readers.
         let before: Vec<Table> = tree.current_version().iter_tables().cloned().collect();
         let bytes = before.iter().map(|table| table.metadata.file_size).sum();
-        let done = written_out((tree, &self.path), bytes, || self.step(tables, effort));
+        let outcome = written_out((tree, &self.path), bytes, || self.step(tables, effort));
         // Publish even on error, since an earlier compaction in the step may have succeeded.
-        if !matches!(done, Ok(Compacted::Nothing)) {
+        if !matches!(outcome, Ok(Compacted::Nothing)) {
             tables.publish();
         }
-        let done = done?;
+        let outcome = outcome?;
         tables.published.reader().build_row_indexes();
         // Drop the versions that no current or future view can see.
         tree.get_version_history_lock().maintenance(&self.path, self.oldest_view())?;
-        let leaving = ObsoleteFiles::of(&before, (tree, &self.path));
+        let obsolete = ObsoleteFiles::of(&before, (tree, &self.path));
         drop(before);
-        leaving.shrink(&self.trees.pause);
-        let is_held = tree.version_free_list_len() > 0;
-        Ok(if done == Compacted::Nothing && is_held { Compacted::Held } else { done })
+        obsolete.shrink(&self.trees.pause);
+        let is_pinned = tree.version_free_list_len() > 0;
+        Ok(if outcome == Compacted::Nothing && is_pinned { Compacted::Held } else { outcome })
     }
 
     fn step(&self, tables: &Tables, effort: Effort) -> Result<Compacted, lsm_tree::Error> {
@@ -118,11 +118,11 @@ impl Tree {
         let oldest = self.oldest_view().saturating_sub(1);
         // With only a few level 0 tables above the bottom level, a compaction would just move them,
         // at the cost of a manifest write.
-        let are_many =
+        let is_due =
             count(tree, 0) >= L0_THRESHOLD.into() || (1..LAST).any(|level| count(tree, level) > 0);
         let is_scarce = self.trees.is_scarce.load(Ordering::Relaxed);
         // On a full disk, save the temporary space for compactions that reclaim some.
-        if are_many && !is_scarce {
+        if is_due && !is_scarce {
             tree.compact(Arc::new(leveled()), oldest)?;
         }
         if effort == Effort::Reads
@@ -193,8 +193,8 @@ fn below_unmerged(tree: &AnyTree) -> Option<u8> {
     if count(tree, 0) < L0_THRESHOLD_IDLE {
         return None;
     }
-    let to = if bytes(0) * SIZE_RATIO_IDLE >= bytes(level) { level } else { level - 1 };
-    (to > 0).then_some(to)
+    let target = if bytes(0) * SIZE_RATIO_IDLE >= bytes(level) { level } else { level - 1 };
+    (target > 0).then_some(target)
 }
 
 /// Returns a fingerprint that changes whenever tables are added, removed or moved.

@@ -26,12 +26,12 @@ pub(crate) struct LatencySampler {
 
 impl LatencySampler {
     /// Records the latency of a block read, or of a lookup that needed none.
-    pub(crate) fn note(&self, time: Duration) {
+    pub(crate) fn note(&self, latency: Duration) {
         if self.answers.load(Ordering::Relaxed) > 0 {
             return;
         }
         let reads = self.reads.fetch_add(1, Ordering::Relaxed) + 1;
-        let is_slow = u32::from(time >= FROM_DISK);
+        let is_slow = u32::from(latency >= FROM_DISK);
         let slow = self.slow.fetch_add(is_slow, Ordering::Relaxed) + is_slow;
         if slow >= SLOW_LEAST {
             self.answers.store(ANSWERS, Ordering::Relaxed);
@@ -44,11 +44,11 @@ impl LatencySampler {
 
     /// Returns whether reads are currently disk-bound.
     pub(crate) fn are_long(&self) -> bool {
-        let left = self.answers.load(Ordering::Relaxed);
-        if left > 0 {
-            self.answers.store(left - 1, Ordering::Relaxed);
+        let remaining = self.answers.load(Ordering::Relaxed);
+        if remaining > 0 {
+            self.answers.store(remaining - 1, Ordering::Relaxed);
         }
-        left > 0
+        remaining > 0
     }
 }
 
@@ -61,29 +61,30 @@ mod tests {
 
     /// Returns whether reads count as disk-bound if one in `one_in` goes to disk.
     fn wait_with(one_in: u32) -> bool {
-        let waits = LatencySampler::default();
-        (0..SAMPLE * 4).for_each(|at| waits.note(if at % one_in == 0 { DISK } else { MEMORY }));
-        waits.are_long()
+        let sampler = LatencySampler::default();
+        (0..SAMPLE * 4)
+            .for_each(|index| sampler.note(if index % one_in == 0 { DISK } else { MEMORY }));
+        sampler.are_long()
     }
 
     #[test]
-    fn some_reads_from_a_disk_are_waited_for_and_many_are_fetched() {
+    fn disk_bound_above_miss_threshold() {
         assert!(wait_with(1) && wait_with(6));
         assert!(!wait_with(10) && !wait_with(SAMPLE));
     }
 
     #[test]
-    fn reads_that_were_fetched_do_not_count_and_others_do_again() {
-        let waits = LatencySampler::default();
-        (0..SLOW_LEAST).for_each(|_| waits.note(DISK));
+    fn sampling_resumes_after_result_expires() {
+        let sampler = LatencySampler::default();
+        (0..SLOW_LEAST).for_each(|_| sampler.note(DISK));
         for _ in 0..ANSWERS {
-            assert!(waits.are_long());
-            waits.note(MEMORY);
+            assert!(sampler.are_long());
+            sampler.note(MEMORY);
         }
-        assert!(!waits.are_long());
-        (0..SAMPLE).for_each(|_| waits.note(MEMORY));
-        assert!(!waits.are_long());
-        (0..SLOW_LEAST).for_each(|_| waits.note(DISK));
-        assert!(waits.are_long());
+        assert!(!sampler.are_long());
+        (0..SAMPLE).for_each(|_| sampler.note(MEMORY));
+        assert!(!sampler.are_long());
+        (0..SLOW_LEAST).for_each(|_| sampler.note(DISK));
+        assert!(sampler.are_long());
     }
 }

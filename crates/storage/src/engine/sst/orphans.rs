@@ -32,7 +32,7 @@ struct WriterState {
     has_failed: bool,
     /// The first table id allocated since the tree was last idle.
     first: TableId,
-    /// The tables since `first` that were published to readers.
+    /// The tables since `first_id` that were published to readers.
     named: BTreeSet<TableId>,
 }
 
@@ -74,8 +74,8 @@ impl TableWriters {
         state.has_failed |= has_failed;
         if state.in_progress == 0 && state.has_failed {
             // A failed cleanup is retried by the next operation, and at startup.
-            let is_removed = reset_current(tree, path).and_then(|()| state.remove(tree, path));
-            state.has_failed = is_removed.is_err();
+            let result = reset_current(tree, path).and_then(|()| state.remove(tree, path));
+            state.has_failed = result.is_err();
         }
     }
 }
@@ -83,11 +83,11 @@ impl TableWriters {
 impl WriterState {
     fn remove(&self, tree: &AnyTree, path: &Path) -> io::Result<()> {
         let version = tree.current_version();
-        let in_force: BTreeSet<TableId> = version.iter_tables().map(|table| table.id()).collect();
+        let live: BTreeSet<TableId> = version.iter_tables().map(|table| table.id()).collect();
         for entry in fs::read_dir(path.join(TABLES))? {
             let name = entry?.file_name();
             let Some(id) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
-            if id >= self.first && !self.named.contains(&id) && !in_force.contains(&id) {
+            if id >= self.first && !self.named.contains(&id) && !live.contains(&id) {
                 fs::remove_file(table_path(path, id))?;
             }
         }
@@ -99,13 +99,13 @@ impl WriterState {
 /// concurrently.
 fn reset_current(tree: &AnyTree, path: &Path) -> io::Result<()> {
     let version = tree.current_version().id();
-    let named = match fs::read(path.join(CURRENT)) {
-        Ok(named) => named,
+    let pointer = match fs::read(path.join(CURRENT)) {
+        Ok(pointer) => pointer,
         // The state was removed concurrently.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
-    if named.starts_with(&version.to_le_bytes()) {
+    if pointer.starts_with(&version.to_le_bytes()) {
         return Ok(());
     }
     let manifest = fs::read(manifest_path(path, version))?;

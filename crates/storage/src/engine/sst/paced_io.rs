@@ -50,18 +50,18 @@ pub(crate) fn written_out<T>(
     thread::scope(|scope| {
         let helper = thread::Builder::new().name("write-out".into());
         let helper = helper.spawn_scoped(scope, || {
-            let (mut number, mut begun) = (first, 0);
+            let (mut number, mut offset) = (first, 0);
             while !is_done.load(Ordering::Acquire) {
                 thread::park_timeout(POLL_INTERVAL);
                 let latest = tree.next_table_id().saturating_sub(1);
                 if latest > number {
-                    (number, begun) = (latest, 0);
+                    (number, offset) = (latest, 0);
                 }
-                begun = begin_to_write(&table_path(path, number), begun).unwrap_or(begun);
+                offset = begin_to_write(&table_path(path, number), offset).unwrap_or(offset);
             }
         });
         // If the spawn failed, the work just runs unpaced.
-        let _end = StopGuard(&is_done, helper.as_ref().ok().map(|helper| helper.thread()));
+        let _guard = StopGuard(&is_done, helper.as_ref().ok().map(|helper| helper.thread()));
         work()
     })
 }
@@ -78,15 +78,15 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-/// Starts writeback of the file from offset `begun`, if enough has accumulated. Returns the new
+/// Starts writeback of the file from offset `offset`, if enough has accumulated. Returns the new
 /// offset.
-fn begin_to_write(path: &Path, begun: u64) -> io::Result<u64> {
+fn begin_to_write(path: &Path, offset: u64) -> io::Result<u64> {
     let file = fs::File::open(path)?;
     let length = file.metadata()?.len();
-    if length < begun + WRITTEN {
-        return Ok(begun);
+    if length < offset + WRITTEN {
+        return Ok(offset);
     }
-    write_out(&file, begun, length - begun);
+    write_out(&file, offset, length - offset);
     Ok(length)
 }
 
@@ -96,13 +96,13 @@ pub(crate) struct ObsoleteFiles(Vec<fs::File>);
 
 impl ObsoleteFiles {
     pub(crate) fn of(tables: &[Table], (tree, path): (&AnyTree, &Path)) -> Self {
-        let kept: BTreeSet<_> = tree.current_version().iter_tables().map(Table::id).collect();
-        let leave =
-            |table: &&Table| table.metadata.file_size >= LARGE && !kept.contains(&table.id());
+        let live: BTreeSet<_> = tree.current_version().iter_tables().map(Table::id).collect();
+        let is_obsolete =
+            |table: &&Table| table.metadata.file_size >= LARGE && !live.contains(&table.id());
         let open = |table: &Table| {
             fs::OpenOptions::new().write(true).open(table_path(path, table.id())).ok()
         };
-        Self(tables.iter().filter(leave).filter_map(open).collect())
+        Self(tables.iter().filter(is_obsolete).filter_map(open).collect())
     }
 
     /// Truncates the files in steps. A file that is still linked has readers, and is skipped.
@@ -126,12 +126,13 @@ impl ObsoleteFiles {
 /// removed in the background, or by the next startup.
 pub(crate) fn remove_tree(path: PathBuf, pause: Arc<IoPause>) -> io::Result<()> {
     let tables = fs::read_dir(path.join(TABLES)).into_iter().flatten().flatten();
-    let is_large = |table: &fs::DirEntry| table.metadata().is_ok_and(|it| it.len() >= LARGE);
+    let is_large =
+        |table: &fs::DirEntry| table.metadata().is_ok_and(|metadata| metadata.len() >= LARGE);
     let large: Vec<PathBuf> = tables.filter(is_large).map(|table| table.path()).collect();
     if large.is_empty() {
         return fs::remove_dir_all(path);
     }
-    let whole = path.clone();
+    let fallback_path = path.clone();
     let remove = move || {
         for file in large {
             pause.wait(|| false);
@@ -142,6 +143,6 @@ pub(crate) fn remove_tree(path: PathBuf, pause: Arc<IoPause>) -> io::Result<()> 
     };
     match thread::Builder::new().name("remove".into()).spawn(remove) {
         Ok(_) => Ok(()),
-        Err(_) => fs::remove_dir_all(whole),
+        Err(_) => fs::remove_dir_all(fallback_path),
     }
 }

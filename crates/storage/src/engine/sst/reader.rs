@@ -18,7 +18,7 @@ type Pairs = Box<dyn Iterator<Item = lsm_tree::Result<KvPair>>>;
 type Range = dyn Fn(&[u8], &[u8], SeqNo) -> Pairs + Send + Sync;
 
 /// An immutable version of a tree, which keeps its tables alive. A read returns only rows with
-/// sequence numbers below the requested `instant`.
+/// sequence numbers below the requested `seqno`.
 pub(crate) struct Reader {
     row_indexes: Arc<RowIndexes>,
     /// The sorted runs, newest first.
@@ -40,18 +40,18 @@ struct Run {
 }
 
 impl Run {
-    fn new(places: Vec<Arc<IndexedTable>>) -> Self {
-        let ends = AbbreviatedKeys::new(places.iter().map(|place| place.last_key()));
-        Self { ends, places }
+    fn new(tables: Vec<Arc<IndexedTable>>) -> Self {
+        let ends = AbbreviatedKeys::new(tables.iter().map(|table| table.last_key()));
+        Self { ends, places: tables }
     }
 
     /// Returns the tables that may contain `key`, usually one.
     fn places(&self, key: &[u8]) -> &[Arc<IndexedTable>] {
-        let found = self.ends.find(key).unwrap_or_else(|| {
-            let at = self.places.partition_point(|place| place.last_key() < key);
-            at..(at + 1).min(self.places.len())
+        let candidates = self.ends.find(key).unwrap_or_else(|| {
+            let index = self.places.partition_point(|place| place.last_key() < key);
+            index..(index + 1).min(self.places.len())
         });
-        &self.places[found]
+        &self.places[candidates]
     }
 }
 
@@ -60,29 +60,33 @@ fn all(runs: &[Run]) -> impl Iterator<Item = &Arc<IndexedTable>> {
 }
 
 impl Reader {
-    /// Captures the tree's current version, reusing the table handles that it shares with `before`.
-    fn of(tree: &AnyTree, row_indexes: &Arc<RowIndexes>, before: Option<&Self>) -> Self {
-        let whole = tree.get_version_history_lock().latest_version();
+    /// Captures the tree's current version, reusing the table handles that it shares with
+    /// `previous`.
+    fn of(tree: &AnyTree, row_indexes: &Arc<RowIndexes>, previous: Option<&Self>) -> Self {
+        let super_version = tree.get_version_history_lock().latest_version();
         let tables = tree.current_version();
-        let known = before.into_iter().flat_map(|before| all(&before.runs));
-        let known: BTreeMap<TableId, &Arc<IndexedTable>> =
-            known.map(|place| (place.table.id(), place)).collect();
-        let place = |table: &lsm_tree::Table| match known.get(&table.id()) {
-            Some(&place) => Arc::clone(place),
+        let existing = previous.into_iter().flat_map(|previous| all(&previous.runs));
+        let existing: BTreeMap<TableId, &Arc<IndexedTable>> =
+            existing.map(|indexed| (indexed.table.id(), indexed)).collect();
+        let indexed = |table: &lsm_tree::Table| match existing.get(&table.id()) {
+            Some(&indexed) => Arc::clone(indexed),
             None => Arc::new(IndexedTable::new(tree.id(), table.clone())),
         };
-        let run = |tables: &[lsm_tree::Table]| Run::new(tables.iter().map(place).collect());
-        let levels: Vec<Vec<Run>> =
-            tables.iter_levels().map(|level| level.iter().map(|it| run(it)).collect()).collect();
-        let last = levels.last().map_or(0, Vec::len);
+        let run = |tables: &[lsm_tree::Table]| Run::new(tables.iter().map(indexed).collect());
+        let levels: Vec<Vec<Run>> = tables
+            .iter_levels()
+            .map(|level| level.iter().map(|run_tables| run(run_tables)).collect())
+            .collect();
+        let bottom = levels.last().map_or(0, Vec::len);
         let runs: Vec<Run> = levels.into_iter().flatten().collect();
-        let range = move |from: &[u8], to: &[u8], instant| -> Pairs {
-            let pairs = Tree::create_internal_range(whole.clone(), &(from..to), instant, None);
+        let range = move |from: &[u8], to: &[u8], seqno| -> Pairs {
+            let pairs =
+                Tree::create_internal_range(super_version.clone(), &(from..to), seqno, None);
             Box::new(pairs.map(|pair| pair.map(|pair| (pair.key.user_key, pair.value))))
         };
         Self {
             row_indexes: Arc::clone(row_indexes),
-            upper: runs.len() - last,
+            upper: runs.len() - bottom,
             runs,
             range: Arc::new(range),
             disk_bytes: tree.disk_space(),
@@ -93,19 +97,19 @@ impl Reader {
     /// Builds the missing row indexes, as far as memory allows. Calls for one tree must not
     /// overlap.
     pub(crate) fn build_row_indexes(&self) {
-        let (upper, last) = self.runs.split_at(self.upper);
-        self.row_indexes.offer(all(upper), all(last));
+        let (upper, bottom) = self.runs.split_at(self.upper);
+        self.row_indexes.offer(all(upper), all(bottom));
     }
 
     /// Returns the value for `key`.
     ///
     /// # Errors
     /// Fails if a table is corrupt or unreadable.
-    pub(crate) fn get(&self, key: &[u8], instant: SeqNo) -> lsm_tree::Result<Option<Slice>> {
+    pub(crate) fn get(&self, key: &[u8], seqno: SeqNo) -> lsm_tree::Result<Option<Slice>> {
         let hash = Filter::get_hash(key);
-        for place in self.places(key) {
+        for table in self.places(key) {
             // Newer tables come first, so the first match wins.
-            if let Some(item) = place.get(&self.row_indexes, key, instant, hash)? {
+            if let Some(item) = table.get(&self.row_indexes, key, seqno, hash)? {
                 return Ok((!item.is_tombstone()).then_some(item.value));
             }
         }
@@ -119,7 +123,7 @@ impl Reader {
     /// which is always `false` without row indexes.
     pub(crate) fn prefetch(&self, key: &[u8]) -> bool {
         let hash = Filter::get_hash(key);
-        self.places(key).any(|place| place.prefetch(&self.row_indexes, key, hash))
+        self.places(key).any(|table| table.prefetch(&self.row_indexes, key, hash))
     }
 
     /// Returns the tables that may contain `key`, newest first.
@@ -132,10 +136,10 @@ impl Reader {
         &self,
         from: Vec<u8>,
         to: Vec<u8>,
-        instant: SeqNo,
+        seqno: SeqNo,
     ) -> impl Iterator<Item = lsm_tree::Result<KvPair>> + use<> {
         let range = Arc::clone(&self.range);
-        let mut pairs = range(&from, &to, instant);
+        let mut pairs = range(&from, &to, seqno);
         let (mut last, mut deadline) = (None::<Slice>, None);
         std::iter::from_fn(move || {
             loop {
@@ -146,7 +150,7 @@ impl Reader {
                         // A failed iterator's state is undefined, so start a new one after the last
                         // key.
                         let next = last.as_ref().map(|last| [&last[..], &[0]].concat());
-                        pairs = range(next.as_ref().unwrap_or(&from), &to, instant);
+                        pairs = range(next.as_ref().unwrap_or(&from), &to, seqno);
                     }
                     Some(Ok(pair)) => {
                         last = Some(pair.0.clone());
@@ -161,7 +165,7 @@ impl Reader {
 
     /// Returns the ids of all tables.
     pub(crate) fn table_ids(&self) -> impl Iterator<Item = TableId> {
-        all(&self.runs).map(|place| place.table.id())
+        all(&self.runs).map(|table| table.table.id())
     }
 }
 
@@ -181,14 +185,14 @@ impl Published {
 
     /// Publishes and returns the tree's current version. Blocks while a version is being synced.
     pub(crate) fn publish(&self, tree: &AnyTree) -> Arc<Reader> {
-        let _one_at_a_time = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.publishing.lock().unwrap_or_else(PoisonError::into_inner);
         let latest = Arc::new(Reader::of(tree, &self.row_indexes, Some(&self.reader())));
         let mut reader = self.reader.write().unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::replace(&mut *reader, Arc::clone(&latest));
+        let previous = std::mem::replace(&mut *reader, Arc::clone(&latest));
         drop(reader);
         // Dropping the old version may delete tables, which takes milliseconds, so do it outside
         // the lock.
-        drop(before);
+        drop(previous);
         latest
     }
 

@@ -107,7 +107,7 @@ impl IndexedTable {
         Self { table, id, row_index: RwLock::default(), used: AtomicBool::new(false) }
     }
 
-    /// Returns the newest value or tombstone for `key` with a sequence number below `instant`.
+    /// Returns the newest value or tombstone for `key` with a sequence number below `seqno`.
     /// `hash` is the key's Bloom filter hash.
     ///
     /// # Errors
@@ -116,7 +116,7 @@ impl IndexedTable {
         &self,
         row_indexes: &RowIndexes,
         key: &[u8],
-        instant: SeqNo,
+        seqno: SeqNo,
         hash: u64,
     ) -> lsm_tree::Result<Option<InternalValue>> {
         // Write only on a change, to avoid cache line contention between readers.
@@ -124,20 +124,20 @@ impl IndexedTable {
             self.used.store(true, Ordering::Relaxed);
         }
         let row_index = self.row_index.read().unwrap_or_else(PoisonError::into_inner);
-        let Some(row_index) = &*row_index else { return self.table.get(key, instant, hash) };
+        let Some(row_index) = &*row_index else { return self.table.get(key, seqno, hash) };
         let blocks = match row_index.look_for(key, hash)? {
             BlockLookup::Nothing => return Ok(None),
             BlockLookup::In(blocks) => blocks,
-            BlockLookup::Unclear => return self.table.get(key, instant, hash),
+            BlockLookup::Unclear => return self.table.get(key, seqno, hash),
         };
         let file = self.file(&row_indexes.descriptors)?;
-        let instant = instant.saturating_sub(self.table.global_seqno());
+        let seqno = seqno.saturating_sub(self.table.global_seqno());
         let compression = self.table.metadata.data_block_compression;
         for handle in row_index.blocks.handles(blocks) {
-            let begun = Instant::now();
+            let start = Instant::now();
             let block = DataBlock::new(read(&file, handle, BlockType::Data, compression)?);
-            row_indexes.waits.note(begun.elapsed());
-            if let Some(item) = block.point_read(key, instant) {
+            row_indexes.waits.note(start.elapsed());
+            if let Some(item) = block.point_read(key, seqno) {
                 return Ok(Some(item));
             }
         }
@@ -188,11 +188,11 @@ impl IndexedTable {
 
 impl RowIndex {
     fn of(
-        place: &IndexedTable,
+        indexed: &IndexedTable,
         descriptors: &DescriptorTable,
-        room: Reservation,
+        reservation: Reservation,
     ) -> lsm_tree::Result<Self> {
-        let (table, file) = (&place.table, place.file(descriptors)?);
+        let (table, file) = (&indexed.table, indexed.file(descriptors)?);
         let compression = table.metadata.index_block_compression;
         let index = |handle| -> lsm_tree::Result<Vec<Entry>> {
             let block = IndexBlock::new(read(&file, handle, BlockType::Index, compression)?);
@@ -218,17 +218,17 @@ impl RowIndex {
             blocks: Blocks::new(&blocks)?,
             filter_ends: ends(&filters),
             filters: filter_blocks?,
-            _room: room,
+            _room: reservation,
         })
     }
 
     fn look_for(&self, key: &[u8], hash: u64) -> lsm_tree::Result<BlockLookup> {
         let Some(filters) = self.filter_ends.find(key) else { return Ok(BlockLookup::Unclear) };
-        let mut may_be = self.filters.is_empty();
+        let mut may_contain = self.filters.is_empty();
         for filter in &self.filters[filters] {
-            may_be = may_be || filter.maybe_contains_hash(hash)?;
+            may_contain = may_contain || filter.maybe_contains_hash(hash)?;
         }
-        Ok(match may_be {
+        Ok(match may_contain {
             true => self.blocks.ends.find(key).map_or(BlockLookup::Unclear, BlockLookup::In),
             false => BlockLookup::Nothing,
         })
@@ -245,8 +245,9 @@ fn ends(entries: &[Entry]) -> AbbreviatedKeys {
 impl Blocks {
     fn new(entries: &[Entry]) -> lsm_tree::Result<Self> {
         let first = entries.first().map_or(0, |(_, handle)| *handle.offset());
-        let ends_at = |(_, handle): &Entry| *handle.offset() + u64::from(handle.size());
-        let bounds = std::iter::once(first).chain(entries.iter().map(ends_at)).map(u32::try_from);
+        let end_offset = |(_, handle): &Entry| *handle.offset() + u64::from(handle.size());
+        let bounds =
+            std::iter::once(first).chain(entries.iter().map(end_offset)).map(u32::try_from);
         let bounds: Box<[u32]> = bounds.collect::<Result<_, _>>().map_err(std::io::Error::other)?;
         let mut starts = entries.iter().zip(&bounds);
         if !starts.all(|((_, handle), &start)| *handle.offset() == start.into()) {
@@ -257,7 +258,7 @@ impl Blocks {
 
     fn handles(&self, blocks: Range<usize>) -> impl Iterator<Item = BlockHandle> {
         let bounds = self.bounds[blocks.start..].windows(2).take(blocks.len());
-        bounds.map(|at| BlockHandle::new(BlockOffset(at[0].into()), at[1] - at[0]))
+        bounds.map(|pair| BlockHandle::new(BlockOffset(pair[0].into()), pair[1] - pair[0]))
     }
 }
 
@@ -265,7 +266,7 @@ impl AbbreviatedKeys {
     pub(crate) fn new<'a>(keys: impl DoubleEndedIterator<Item = &'a [u8]> + Clone) -> Self {
         let (first, last) = (keys.clone().next(), keys.clone().next_back());
         let (first, last) = (first.unwrap_or_default(), last.unwrap_or_default());
-        let length = first.iter().zip(last).take_while(|(one, other)| one == other).count();
+        let length = first.iter().zip(last).take_while(|(a, b)| a == b).count();
         let marks = keys.map(|key| mark(&key[length..])).collect();
         Self { prefix: first[..length].into(), marks }
     }
@@ -282,9 +283,9 @@ impl AbbreviatedKeys {
                 (self.marks.partition_point(|other| *other < mark), mark)
             }
         };
-        let follow = self.marks[start..].iter().take(ALIKE_MAX + 1);
-        let alike = follow.take_while(|other| **other == mark).count();
-        (alike <= ALIKE_MAX).then(|| start..(start + alike + 1).min(self.marks.len()))
+        let following = self.marks[start..].iter().take(ALIKE_MAX + 1);
+        let ties = following.take_while(|other| **other == mark).count();
+        (ties <= ALIKE_MAX).then(|| start..(start + ties + 1).min(self.marks.len()))
     }
 }
 
@@ -319,8 +320,8 @@ fn read(
 impl RowIndexes {
     /// Creates a budget of `limit` bytes for all row indexes.
     pub(crate) fn new(limit: u64, descriptors: Arc<DescriptorTable>) -> Self {
-        let (taken, clock, waits) = (Arc::default(), Mutex::default(), LatencySampler::default());
-        Self { limit, taken, descriptors, clock, waits }
+        let (used, clock, sampler) = (Arc::default(), Mutex::default(), LatencySampler::default());
+        Self { limit, taken: used, descriptors, clock, waits: sampler }
     }
 
     /// Returns the total size of the row indexes.
@@ -332,20 +333,22 @@ impl RowIndexes {
     pub(crate) fn offer<'a>(
         &self,
         upper: impl Iterator<Item = &'a Arc<IndexedTable>>,
-        last: impl Iterator<Item = &'a Arc<IndexedTable>>,
+        bottom: impl Iterator<Item = &'a Arc<IndexedTable>>,
     ) {
         self.make(upper, self.limit);
-        self.make(last, self.limit - self.limit / UPPER_PART);
+        self.make(bottom, self.limit - self.limit / UPPER_PART);
     }
 
-    fn make<'a>(&self, places: impl Iterator<Item = &'a Arc<IndexedTable>>, limit: u64) {
-        for place in places.filter(|place| !place.has_row_index()) {
-            let Some(room) = self.room(place.row_index_bytes(), limit) else { return };
+    fn make<'a>(&self, tables: impl Iterator<Item = &'a Arc<IndexedTable>>, limit: u64) {
+        for indexed in tables.filter(|indexed| !indexed.has_row_index()) {
+            let Some(reservation) = self.room(indexed.row_index_bytes(), limit) else { return };
             // Skip a table that is unreadable, which a later read reports, or that has 4 GiB or
             // more.
-            let Ok(row_index) = RowIndex::of(place, &self.descriptors, room) else { continue };
-            *place.row_index.write().unwrap_or_else(PoisonError::into_inner) = Some(row_index);
-            self.clock().places.push(Arc::downgrade(place));
+            let Ok(row_index) = RowIndex::of(indexed, &self.descriptors, reservation) else {
+                continue;
+            };
+            *indexed.row_index.write().unwrap_or_else(PoisonError::into_inner) = Some(row_index);
+            self.clock().places.push(Arc::downgrade(indexed));
         }
     }
 
@@ -356,9 +359,9 @@ impl RowIndexes {
     /// Reserves `bytes` of the budget, evicting unused row indexes if necessary.
     fn room(&self, bytes: u64, limit: u64) -> Option<Reservation> {
         let mut clock = self.clock();
-        let mut looks = clock.places.len();
+        let mut steps_left = clock.places.len();
         while self.bytes() + bytes > limit {
-            looks = looks.checked_sub(1)?;
+            steps_left = steps_left.checked_sub(1)?;
             clock.step();
         }
         self.taken.fetch_add(bytes, Ordering::Relaxed);
@@ -371,7 +374,12 @@ impl RowIndexes {
     /// Returns the number of row indexes.
     pub(crate) fn count(&self) -> usize {
         let clock = self.clock();
-        clock.places.iter().filter_map(Weak::upgrade).filter(|place| place.has_row_index()).count()
+        clock
+            .places
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|indexed| indexed.has_row_index())
+            .count()
     }
 }
 
@@ -381,12 +389,12 @@ impl Clock {
         if self.hand >= self.places.len() {
             self.hand = 0;
         }
-        let Some(place) = self.places.get(self.hand) else { return };
-        if let Some(place) = place.upgrade() {
+        let Some(indexed) = self.places.get(self.hand) else { return };
+        if let Some(indexed) = indexed.upgrade() {
             // Lookups in this table set the reference bit.
-            let is_kept = place.used.swap(false, Ordering::Relaxed);
-            match place.row_index.try_write() {
-                Ok(mut row_index) if !is_kept => *row_index = None,
+            let is_referenced = indexed.used.swap(false, Ordering::Relaxed);
+            match indexed.row_index.try_write() {
+                Ok(mut row_index) if !is_referenced => *row_index = None,
                 _ => {
                     self.hand += 1;
                     return;
@@ -406,9 +414,9 @@ mod tests {
     }
 
     #[test]
-    fn the_first_key_that_is_not_before_another_is_among_the_few_that_are_found() {
+    fn candidates_contain_lower_bound() {
         let mut random = kontiki_types::SplitMix64::new(1);
-        let mut clear = 0;
+        let mut unambiguous = 0;
         for round in 0..2000 {
             let mut key = || -> Vec<u8> {
                 let length = random.number() % 24;
@@ -420,25 +428,28 @@ mod tests {
             keys.sort();
             let marks = marks(&keys);
             for _ in 0..50 {
-                let mut sought = key();
-                if sought.len().is_multiple_of(5) {
-                    sought.truncate(round % 7);
+                let mut target = key();
+                if target.len().is_multiple_of(5) {
+                    target.truncate(round % 7);
                 }
-                let Some(found) = marks.find(&sought) else { continue };
-                clear += 1;
-                let expected = keys.partition_point(|key| *key < sought);
-                let is_there = expected < keys.len();
-                assert!(!is_there || found.contains(&expected), "{sought:?}: {found:?}, {keys:?}");
-                assert!(found.len() <= ALIKE_MAX + 1 && found.end <= keys.len());
+                let Some(candidates) = marks.find(&target) else { continue };
+                unambiguous += 1;
+                let expected = keys.partition_point(|key| *key < target);
+                let exists = expected < keys.len();
+                assert!(
+                    !exists || candidates.contains(&expected),
+                    "{target:?}: {candidates:?}, {keys:?}"
+                );
+                assert!(candidates.len() <= ALIKE_MAX + 1 && candidates.end <= keys.len());
             }
         }
-        assert!(clear > 90_000, "{clear}");
+        assert!(unambiguous > 90_000, "{unambiguous}");
     }
 
     #[test]
-    fn marks_tell_keys_apart_that_differ_soon_after_what_all_begin_with() {
-        let key = |at: u8, rest: u8| [&[7; 20][..], &[at; 16], &[rest]].concat();
-        let keys = (0..100).map(|at| key(at, 0)).chain((0..9).map(|rest| key(200, rest)));
+    fn abbreviations_skip_common_prefix() {
+        let key = |byte: u8, rest: u8| [&[7; 20][..], &[byte; 16], &[rest]].concat();
+        let keys = (0..100).map(|byte| key(byte, 0)).chain((0..9).map(|rest| key(200, rest)));
         let marks = marks(&keys.collect::<Vec<_>>());
         assert_eq!(marks.find(&key(30, 1)), Some(30..32));
         assert_eq!(marks.find(&[&[7; 20][..], &[30, 31]].concat()), Some(31..32));

@@ -114,8 +114,8 @@ impl Trees {
         let tables = tree.current_version();
         let counted = tables.iter_tables().map(|table| table.metadata.id).collect();
         let published = Published::new(&tree, Arc::clone(&self.row_indexes));
-        let work = TableWriters::default();
-        Ok(Tables { tree, published, work, visible, counted: Mutex::new(counted) })
+        let writers = TableWriters::default();
+        Ok(Tables { tree, published, work: writers, visible, counted: Mutex::new(counted) })
     }
 }
 
@@ -203,9 +203,9 @@ impl Tree {
     ) -> Result<T, E> {
         let Some(tables) = self.tables.get() else { return work() };
         tables.work.begins(&tables.tree, &self.path).map_err(|error| E::from(error.into()))?;
-        let done = work();
-        tables.work.ends(&tables.tree, &self.path, done.is_err());
-        done
+        let result = work();
+        tables.work.ends(&tables.tree, &self.path, result.is_err());
+        result
     }
 
     /// Returns the latest published version, if the tree exists on disk.
@@ -225,17 +225,17 @@ impl Tree {
     /// Pins and returns the current sequence number, which stays readable until the view is closed.
     pub(crate) fn open_view(&self) -> SeqNo {
         let mut views = self.views();
-        let instant = self.visible();
-        *views.entry(instant).or_default() += 1;
-        instant
+        let seqno = self.visible();
+        *views.entry(seqno).or_default() += 1;
+        seqno
     }
 
-    pub(crate) fn close_view(&self, instant: SeqNo) {
+    pub(crate) fn close_view(&self, seqno: SeqNo) {
         let mut views = self.views();
-        if let Some(count) = views.get_mut(&instant) {
+        if let Some(count) = views.get_mut(&seqno) {
             *count -= 1;
             if *count == 0 {
-                views.remove(&instant);
+                views.remove(&seqno);
             }
         }
     }
@@ -251,12 +251,11 @@ impl Tree {
         &self,
         reader: Option<&Reader>,
         key: &[u8],
-        instant: SeqNo,
+        seqno: SeqNo,
     ) -> Result<Option<Bytes>, StoreError> {
         let Some(reader) = reader else { return Ok(None) };
         let key = row_key(key);
-        let row =
-            with_retries(|| reader.get(&key, instant)).map_err(|error| self.failed(&error))?;
+        let row = with_retries(|| reader.get(&key, seqno)).map_err(|error| self.failed(&error))?;
         Ok(row.map(|row| Bytes::copy_from_slice(&row)))
     }
 
@@ -271,10 +270,10 @@ impl Tree {
         reader: Option<&Reader>,
         from: &[u8],
         to: &[u8],
-        instant: SeqNo,
+        seqno: SeqNo,
     ) -> Source<'_> {
         let Some(reader) = reader else { return Box::new(std::iter::empty()) };
-        Box::new(reader.range_with_retries(row_key(from), row_key(to), instant).map(|row| {
+        Box::new(reader.range_with_retries(row_key(from), row_key(to), seqno).map(|row| {
             let (key, value) = row.map_err(|error| self.failed(&error))?;
             Ok((Bytes::copy_from_slice(&key[1..]), Some(Bytes::copy_from_slice(&value).into())))
         }))
@@ -306,13 +305,13 @@ impl Tree {
             return Ok(());
         }
         drop(tables);
-        let mut gone = path.clone().into_os_string();
-        gone.push(GONE);
-        fs::rename(&path, &gone)?;
+        let mut tombstone_path = path.clone().into_os_string();
+        tombstone_path.push(GONE);
+        fs::rename(&path, &tombstone_path)?;
         if let Some(parent) = path.parent() {
             RealDisk.sync_dir(parent)?;
         }
-        remove_tree(gone.into(), Arc::clone(&trees.pause))
+        remove_tree(tombstone_path.into(), Arc::clone(&trees.pause))
     }
 }
 

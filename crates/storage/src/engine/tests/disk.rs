@@ -28,29 +28,29 @@ pub(super) fn fill(path: &Path) -> Rows {
 }
 
 pub(super) fn files(path: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     for entry in fs::read_dir(path).unwrap() {
         let path = entry.unwrap().path();
-        if path.is_dir() { found.extend(files(&path)) } else { found.push(path) }
+        if path.is_dir() { paths.extend(files(&path)) } else { paths.push(path) }
     }
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 #[test]
-fn a_second_process_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let _held = open(directory.path()).unwrap();
-    assert!(matches!(open(directory.path()), Err(EngineError::Locked(_))));
+fn rejects_second_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let _engine = open(dir.path()).unwrap();
+    assert!(matches!(open(dir.path()), Err(EngineError::Locked(_))));
 }
 
 // Sequence numbers must continue after those in the tables. Otherwise older values shadow writes
 // made after a restart, in scans, views and compactions.
 #[test]
-fn after_restarts_the_newest_value_counts_everywhere() {
-    let directory = tempfile::tempdir().unwrap();
+fn newest_value_wins_after_restarts() {
+    let dir = tempfile::tempdir().unwrap();
     for round in 1..=20 {
-        let mut engine = open(directory.path()).unwrap();
+        let mut engine = open(dir.path()).unwrap();
         let mut store = engine.open_group(ONE).unwrap();
         let value = round.to_string();
         commit(&mut store, round, &[put("a", &value), put(&value, &value), delete("1")]);
@@ -67,17 +67,17 @@ fn after_restarts_the_newest_value_counts_everywhere() {
 // Corrupts every file at several offsets. Either startup quarantines the state, a read fails, or
 // all data is intact; wrong data is never returned. Verification detects the corruption.
 #[test]
-fn damage_is_an_error_or_harmless() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("state");
+fn corruption_never_returns_wrong_data() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state");
     let expected = fill(&path);
     let mut errors = 0;
     for file in files(&path) {
         let healthy = fs::read(&file).unwrap();
         for part in 0..4 {
             let mut bytes = healthy.clone();
-            let place = bytes.len() * part / 4;
-            match bytes.get_mut(place) {
+            let offset = bytes.len() * part / 4;
+            match bytes.get_mut(offset) {
                 Some(byte) => *byte ^= 0x40,
                 None => continue,
             }
@@ -89,11 +89,11 @@ fn damage_is_an_error_or_harmless() {
             let scratch = tempfile::tempdir().unwrap();
             let before = files(&state);
             let checked = verify_states(&state, scratch.path()).unwrap();
-            assert_eq!(files(&state), before, "a check changes nothing");
-            let is_found = checked.iter().any(|found| !found.damage.is_empty());
+            assert_eq!(files(&state), before, "verification must not modify the state");
+            let is_detected = checked.iter().any(|result| !result.damage.is_empty());
             // Obsolete manifests are never read.
             let name = file.file_name().unwrap().to_str().unwrap().to_owned();
-            assert!(is_found || name == "lock" || name.starts_with('v'), "{}", file.display());
+            assert!(is_detected || name == "lock" || name.starts_with('v'), "{}", file.display());
             let mut engine = open(&state).unwrap();
             if engine.damaged().contains_key(&ONE) {
                 errors += 1;
@@ -101,11 +101,11 @@ fn damage_is_an_error_or_harmless() {
                 assert_eq!(engine.open_group(ONE).unwrap().applied(), LogId::ZERO);
                 continue;
             }
-            let found = engine.open_group(ONE).map(|store| {
-                let found = store.range(b"", &[0xff], usize::MAX);
-                (found.map(|rows| Rows::from_iter(pairs(Ok(rows)))), store.applied())
+            let result = engine.open_group(ONE).map(|store| {
+                let result = store.range(b"", &[0xff], usize::MAX);
+                (result.map(|rows| Rows::from_iter(pairs(Ok(rows)))), store.applied())
             });
-            match found {
+            match result {
                 Ok((Ok(rows), applied)) => {
                     assert_eq!((rows, applied), (expected.clone(), at(40)), "{}", file.display());
                 }
@@ -132,9 +132,9 @@ fn copy_tree(from: &Path, to: &Path) {
 // A power loss at any time leaves a persisted state: a copy of the files taken during writes,
 // without any journal, opens at a persisted position.
 #[test]
-fn persisting_beside_commits_loses_and_mixes_nothing() {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("state");
+fn concurrent_flush_is_atomic() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("state");
     let mut engine = open(&path).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
     let persister = store.persister();
@@ -174,29 +174,29 @@ fn persisting_beside_commits_loses_and_mixes_nothing() {
 }
 
 #[test]
-fn a_state_that_is_being_installed_takes_no_room_from_the_others() {
-    let directory = tempfile::tempdir().unwrap();
+fn install_does_not_stall_other_groups() {
+    let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 80_000, cache_bytes: 0, block_cache_bytes: 1 << 20 };
-    let mut engine = FjallEngine::open(directory.path(), config).unwrap();
-    let mut used = engine.open_group(TWO).unwrap();
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
+    let mut live = engine.open_group(TWO).unwrap();
     let mut new = engine.begin_install(ONE).unwrap();
     let value = "v".repeat(1000);
     for index in 1..=300 {
         commit(&mut new, 300, &[put(&format!("{index:03}"), &value)]);
         if index % 10 == 0 {
-            commit(&mut used, index, &[put(&format!("{index}"), &value)]);
+            commit(&mut live, index, &[put(&format!("{index}"), &value)]);
         }
     }
-    assert_eq!(engine.counts().stalls, 0, "nobody waited for room");
+    assert_eq!(engine.counts().stalls, 0, "no commit stalled");
     engine.finish_install(ONE, &new).unwrap();
     assert_eq!(rows(&new).len(), 300);
 }
 
 #[test]
-fn commits_beyond_the_limit_persist_and_the_stall_is_counted() {
-    let directory = tempfile::tempdir().unwrap();
+fn commit_over_budget_stalls_and_flushes() {
+    let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 20_000, cache_bytes: 0, block_cache_bytes: 1 << 20 };
-    let mut engine = FjallEngine::open(directory.path(), config).unwrap();
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
     let value = "v".repeat(1000);
     for index in 1..=60 {
@@ -210,9 +210,9 @@ fn commits_beyond_the_limit_persist_and_the_stall_is_counted() {
 }
 
 #[test]
-fn a_key_too_long_for_the_tables_is_refused() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = open(directory.path()).unwrap();
+fn rejects_oversized_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path()).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
     let mut batch = changed(&[put(&"k".repeat(65_501), "v")]);
     assert!(store.commit(&mut batch, at(1)).is_err());
@@ -223,18 +223,18 @@ fn a_key_too_long_for_the_tables_is_refused() {
 
 // A node may have a thousand groups, most of them nearly empty.
 #[test]
-fn a_group_that_was_never_persisted_has_no_files() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = open(directory.path()).unwrap();
-    let before = files(directory.path());
+fn unflushed_group_has_no_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path()).unwrap();
+    let before = files(dir.path());
     let mut store = engine.open_group(ONE).unwrap();
     commit(&mut store, 1, &[put("a", "1"), put("b", "1")]);
     let earlier = store.view().unwrap();
     assert_eq!(rows(&store).len(), 2);
-    assert_eq!(files(directory.path()), before);
+    assert_eq!(files(dir.path()), before);
     assert_eq!(engine.disk_bytes(), 0);
     store.persister().persist().unwrap();
-    assert_ne!(files(directory.path()), before);
+    assert_ne!(files(dir.path()), before);
     commit(&mut store, 2, &[put("a", "2"), delete("b")]);
     store.persister().persist().unwrap();
     // The view does not see rows flushed after it was opened.
@@ -245,15 +245,15 @@ fn a_group_that_was_never_persisted_has_no_files() {
     engine.open_group(TWO).unwrap();
     engine.drop_group(TWO).unwrap();
     engine.drop_group(ONE).unwrap();
-    assert_eq!(files(directory.path()), before);
+    assert_eq!(files(dir.path()), before);
 }
 
 // A large state is removed in the background.
 #[test]
-fn the_space_of_a_large_state_is_given_back() {
-    let directory = tempfile::tempdir().unwrap();
+fn large_dropped_state_is_deleted() {
+    let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 16 << 20, ..FjallConfig::default() };
-    let mut engine = FjallEngine::open(directory.path(), config).unwrap();
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
     let mut random = SplitMix64::new(1);
     for index in 1..=12 {
@@ -266,18 +266,18 @@ fn the_space_of_a_large_state_is_given_back() {
     engine.drop_group(ONE).unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     let is_lock = |entry: fs::DirEntry| entry.file_name() == "lock";
-    while !fs::read_dir(directory.path()).unwrap().all(|entry| is_lock(entry.unwrap())) {
-        assert!(Instant::now() < deadline, "it is still there");
+    while !fs::read_dir(dir.path()).unwrap().all(|entry| is_lock(entry.unwrap())) {
+        assert!(Instant::now() < deadline, "the state was not deleted");
         thread::yield_now();
     }
 }
 
 // A full disk stays full unless even small deletions are reclaimed.
 #[test]
-fn on_a_full_disk_less_is_worth_a_merge() {
-    let directory = tempfile::tempdir().unwrap();
+fn full_disk_lowers_reclaim_threshold() {
+    let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 64 << 20, ..FjallConfig::default() };
-    let mut engine = FjallEngine::open(directory.path(), config).unwrap();
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
     let mut random = SplitMix64::new(1);
     for index in 1..=12 {
@@ -299,9 +299,9 @@ fn on_a_full_disk_less_is_worth_a_merge() {
 
 // An idle group's unflushed rows must not use up the budget of the others.
 #[test]
-fn the_largest_group_makes_room_for_all() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = open(directory.path()).unwrap();
+fn stall_flushes_largest_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path()).unwrap();
     let (mut idle, mut busy) = (engine.open_group(ONE).unwrap(), engine.open_group(TWO).unwrap());
     let value = "x".repeat(1 << 10);
     let fill = |store: &mut FjallStore, from: u64, count: u64| {
@@ -323,11 +323,11 @@ fn the_largest_group_makes_room_for_all() {
 
 // Scaling down the limits frees row memory immediately, and keeps it low.
 #[test]
-fn a_squeezed_engine_keeps_less_in_memory() {
-    let directory = tempfile::tempdir().unwrap();
+fn scaling_down_frees_row_cache() {
+    let dir = tempfile::tempdir().unwrap();
     let config =
         FjallConfig { overlay_bytes: 4 << 20, cache_bytes: 1 << 20, block_cache_bytes: 1 << 20 };
-    let mut engine = FjallEngine::open(directory.path(), config).unwrap();
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
     let value = "x".repeat(1 << 10);
     for index in 1..=1000 {
@@ -348,10 +348,10 @@ fn a_squeezed_engine_keeps_less_in_memory() {
 
 // A flush may be in progress when a replica is removed, and a new replica may follow.
 #[test]
-fn a_state_that_is_gone_is_persisted_nowhere() {
+fn late_flush_of_dropped_state_is_ignored() {
     for has_tables in [true, false] {
-        let directory = tempfile::tempdir().unwrap();
-        let mut engine = open(directory.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let mut engine = open(dir.path()).unwrap();
         let mut old = engine.open_group(ONE).unwrap();
         if has_tables {
             commit(&mut old, 1, &[put("a", "old")]);
@@ -370,7 +370,7 @@ fn a_state_that_is_gone_is_persisted_nowhere() {
         late.persist().unwrap();
         late.compact(Effort::Space).unwrap();
         drop((old, new, late, engine));
-        let mut engine = open(directory.path()).unwrap();
+        let mut engine = open(dir.path()).unwrap();
         let new = engine.open_group(ONE).unwrap();
         assert_eq!(rows(&new), Rows::from([(bytes("a"), bytes("new"))]));
         assert_eq!(new.applied(), at(1));
@@ -392,13 +392,13 @@ fn unmerged(path: &Path) -> (FjallEngine, FjallStore, Vec<PathBuf>) {
 
 // Both abort a compaction, but rebuilding the state only fixes corruption.
 #[test]
-fn a_merge_tells_damage_from_a_device_that_fails() {
-    let directory = tempfile::tempdir().unwrap();
-    let (_engine, store, _) = unmerged(directory.path());
+fn compaction_distinguishes_corruption_from_io_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_engine, store, _) = unmerged(dir.path());
     assert_eq!(store.persister().compact(Effort::Space).unwrap(), Compacted::Merged);
 
-    let directory = tempfile::tempdir().unwrap();
-    let (_engine, store, tables) = unmerged(directory.path());
+    let dir = tempfile::tempdir().unwrap();
+    let (_engine, store, tables) = unmerged(dir.path());
     let mut bytes = fs::read(&tables[3]).unwrap();
     bytes[100] ^= 0x40;
     fs::write(&tables[3], bytes).unwrap();
@@ -406,8 +406,8 @@ fn a_merge_tells_damage_from_a_device_that_fails() {
     assert!(error.is_damage() && !error.is_full(), "{error}");
 
     // Make the creation of the output table fail.
-    let directory = tempfile::tempdir().unwrap();
-    let (_engine, store, tables) = unmerged(directory.path());
+    let dir = tempfile::tempdir().unwrap();
+    let (_engine, store, tables) = unmerged(dir.path());
     let number =
         |path: &PathBuf| path.file_name().unwrap().to_str().unwrap().parse::<u64>().unwrap();
     let next = tables.iter().map(number).max().unwrap() + 1;
@@ -422,9 +422,9 @@ fn a_merge_tells_damage_from_a_device_that_fails() {
 // An idle group compacts level 0 to speed up reads, but does not rewrite a much larger level for
 // it.
 #[test]
-fn where_nothing_is_written_less_is_left_unmerged() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = open(directory.path()).unwrap();
+fn idle_group_compacts_level_0() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path()).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
     let mut index = 0;
     let mut add = |store: &mut FjallStore, bytes: usize| {

@@ -18,10 +18,10 @@ struct Refused {
 
 impl Refused {
     fn new(path: &Path) -> Self {
-        let kept = path.ancestors().nth(4).unwrap().join("kept");
-        fs::rename(path, &kept).unwrap();
+        let backup = path.ancestors().nth(4).unwrap().join("kept");
+        fs::rename(path, &backup).unwrap();
         symlink(path, path).unwrap();
-        Self { path: path.to_path_buf(), kept }
+        Self { path: path.to_path_buf(), kept: backup }
     }
 }
 
@@ -33,10 +33,10 @@ impl Drop for Refused {
 
 /// Creates a nested state directory, leaving room for siblings.
 fn folder() -> (tempfile::TempDir, PathBuf) {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("node").join("state");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("node").join("state");
     fs::create_dir_all(&path).unwrap();
-    (directory, path)
+    (dir, path)
 }
 
 fn names(path: &Path) -> Vec<String> {
@@ -49,16 +49,16 @@ fn tree(path: &Path) -> PathBuf {
 }
 
 #[test]
-fn a_state_that_cannot_be_read_stays_as_it_is() {
-    let (_directory, path) = folder();
+fn unreadable_state_is_left_in_place() {
+    let (_dir, path) = folder();
     let expected = fill(&path);
     drop(open(&path).unwrap());
-    let (mut refused, before) = (0, names(&path));
+    let (mut failures, before) = (0, names(&path));
     for file in files(&path).iter().filter(|file| !file.ends_with("lock")) {
-        let cannot_be_read = Refused::new(file);
+        let guard = Refused::new(file);
         match open(&path).map(|engine| engine.damaged().clone()) {
             Err(error) => {
-                refused += 1;
+                failures += 1;
                 let text = error.to_string();
                 assert!(!error.is_damage() && text.contains("(os error 40)"), "{text}");
                 assert!(text.contains(file.to_str().unwrap()), "{text}");
@@ -66,21 +66,21 @@ fn a_state_that_cannot_be_read_stays_as_it_is() {
             Ok(damaged) => assert!(damaged.is_empty(), "{damaged:?}"),
         }
         assert_eq!(names(&path), before);
-        drop(cannot_be_read);
+        drop(guard);
         let store = open(&path).unwrap().open_group(ONE).unwrap();
         assert_eq!((rows(&store), store.applied()), (expected.clone(), at(40)));
     }
-    assert!(refused >= 6, "{refused}");
+    assert!(failures >= 6, "{failures}");
 }
 
 #[test]
-fn a_read_that_fails_is_no_damage_and_one_of_damaged_bytes_is() {
-    let (_directory, path) = folder();
+fn io_error_is_not_corruption() {
+    let (_dir, path) = folder();
     let expected = fill(&path);
     let mut engine = open(&path).unwrap();
     let store = engine.open_group(ONE).unwrap();
     let tables: Vec<_> = engine.table_files().into_iter().map(|(_, table)| table.path).collect();
-    let refused: Vec<_> = tables.iter().map(|table| Refused::new_beside(table)).collect();
+    let unreadable: Vec<_> = tables.iter().map(|table| Refused::new_beside(table)).collect();
     let errors = [
         store.get(b"key 001").unwrap_err(),
         store.range(b"", &[0xff], 10).unwrap_err(),
@@ -89,23 +89,23 @@ fn a_read_that_fails_is_no_damage_and_one_of_damaged_bytes_is() {
     for error in errors {
         assert!(!error.is_damage() && error.to_string().contains("(os error 40)"), "{error}");
     }
-    drop(refused);
+    drop(unreadable);
     assert_eq!(rows(&store), expected);
 }
 
 impl Refused {
     /// Like `new`, but usable for several files at once.
     fn new_beside(path: &Path) -> Self {
-        let kept = path.with_extension("kept");
-        fs::rename(path, &kept).unwrap();
+        let backup = path.with_extension("kept");
+        fs::rename(path, &backup).unwrap();
         symlink(path, path).unwrap();
-        Self { path: path.to_path_buf(), kept }
+        Self { path: path.to_path_buf(), kept: backup }
     }
 }
 
 #[test]
-fn what_failed_work_leaves_is_removed_at_once() {
-    let (_directory, path) = folder();
+fn failed_compaction_leaves_no_orphans() {
+    let (_dir, path) = folder();
     let mut engine = open(&path).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
     let mut random = SplitMix64::new(1);
@@ -133,16 +133,16 @@ fn what_failed_work_leaves_is_removed_at_once() {
 
 // Simulates a failed directory sync after the rename that switches to a new manifest.
 #[test]
-fn after_a_failure_the_manifest_is_named_that_the_tree_goes_on_with() {
-    let (_directory, path) = folder();
+fn failed_flush_resets_manifest_pointer() {
+    let (_dir, path) = folder();
     let expected = fill(&path);
     let mut engine = open(&path).unwrap();
     let mut store = engine.open_group(ONE).unwrap();
     let tree = tree(&path);
     let before = fs::read(tree.join("current")).unwrap();
-    let mut named = before.clone();
-    named[0] += 1;
-    fs::write(tree.join("current"), named).unwrap();
+    let mut pointer = before.clone();
+    pointer[0] += 1;
+    fs::write(tree.join("current"), pointer).unwrap();
     let next = engine.table_files().len() as u64;
     let blocked: Vec<_> =
         (next..next + 20).map(|id| tree.join("tables").join(id.to_string())).collect();
@@ -159,28 +159,29 @@ fn after_a_failure_the_manifest_is_named_that_the_tree_goes_on_with() {
 }
 
 #[test]
-fn a_state_that_was_put_aside_comes_back_if_it_is_whole_and_fits() {
-    let (_directory, path) = folder();
+fn quarantined_state_is_restored_if_valid() {
+    let (_dir, path) = folder();
     let expected = fill(&path);
     let tree = tree(&path);
-    let aside = path.join("g1.1.damaged");
-    fs::rename(&tree, &aside).unwrap();
+    let quarantined = path.join("g1.1.damaged");
+    fs::rename(&tree, &quarantined).unwrap();
 
     // The state does not match the log.
     let mut engine = open(&path).unwrap();
     assert!(matches!(engine.take_back(ONE, |_| false), Ok(TakenBack::No)));
-    assert!(aside.exists());
+    assert!(quarantined.exists());
     drop(engine);
 
     // The state is still unreadable.
-    let file = aside.join("current");
-    let refused = Refused::new(&file);
+    let file = quarantined.join("current");
+    let unreadable = Refused::new(&file);
     let mut engine = open(&path).unwrap();
     assert!(matches!(engine.take_back(ONE, |_| true), Ok(TakenBack::Unreadable(_))));
-    drop((engine, refused));
+    drop((engine, unreadable));
 
     // The state is corrupt.
-    let (table, bytes) = (aside.join("tables/0"), fs::read(aside.join("tables/0")).unwrap());
+    let (table, bytes) =
+        (quarantined.join("tables/0"), fs::read(quarantined.join("tables/0")).unwrap());
     fs::write(&table, &bytes[1..]).unwrap();
     let mut engine = open(&path).unwrap();
     assert!(matches!(engine.take_back(ONE, |_| true), Ok(TakenBack::No)));
@@ -197,20 +198,20 @@ fn a_state_that_was_put_aside_comes_back_if_it_is_whole_and_fits() {
     assert_eq!(files(&path), before);
 
     let mut engine = open(&path).unwrap();
-    assert!(matches!(engine.take_back(ONE, |it| it == at(40)), Ok(TakenBack::Yes(_))));
+    assert!(matches!(engine.take_back(ONE, |applied| applied == at(40)), Ok(TakenBack::Yes(_))));
     let store = engine.open_group(ONE).unwrap();
     assert_eq!((rows(&store), store.applied()), (expected.clone(), at(40)));
     drop((store, engine));
     let mut engine = open(&path).unwrap();
     assert_eq!(rows(&engine.open_group(ONE).unwrap()), expected);
-    assert!(!aside.exists());
+    assert!(!quarantined.exists());
     assert_eq!(engine.proof_of_damage(ONE).unwrap(), None);
 }
 
 // A new replica must not inherit its predecessor's state.
 #[test]
-fn what_was_put_aside_goes_with_its_group() {
-    let (_directory, path) = folder();
+fn drop_group_removes_quarantined_state() {
+    let (_dir, path) = folder();
     fill(&path);
     let mut engine = open(&path).unwrap();
     assert!(engine.put_aside(ONE).unwrap().is_some_and(|aside| aside.exists()));
@@ -223,8 +224,8 @@ fn what_was_put_aside_goes_with_its_group() {
 
 // Startup writes nothing for such a state, so it works on a full disk.
 #[test]
-fn a_state_that_was_only_begun_is_no_hindrance() {
-    let (_directory, path) = folder();
+fn startup_removes_partial_state() {
+    let (_dir, path) = folder();
     fs::create_dir_all(path.join("g1.1/tables")).unwrap();
     fs::write(path.join("g1.1/v0"), "part").unwrap();
     let expected = {

@@ -26,9 +26,9 @@ fn check(get: impl Fn(&[u8]) -> Option<Bytes>, model: &Model) {
 
 /// Checks lookups against the model. `expected` validates the numbers of row indexes and tables.
 fn rows_are_found(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
-    let directory = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { overlay_bytes: 4 << 20, cache_bytes: 0, block_cache_bytes };
-    let mut engine = FjallEngine::open(directory.path(), config).unwrap();
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
     let mut groups: Vec<_> = (1..=GROUPS)
         .map(|group| (engine.open_group(GroupId(group)).unwrap(), Model::new()))
         .collect();
@@ -66,7 +66,7 @@ fn rows_are_found(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
     }
     let models: Vec<_> = groups.into_iter().map(|(_, model)| model).collect();
     drop(engine);
-    let mut engine = FjallEngine::open(directory.path(), config).unwrap();
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
     assert_eq!(row_indexes(&engine), 0);
     for (group, model) in (1..).zip(models) {
         let store = engine.open_group(GroupId(group)).unwrap();
@@ -79,24 +79,24 @@ fn rows_are_found(block_cache_bytes: u64, expected: fn(usize, usize) -> bool) {
 }
 
 #[test]
-fn with_finders() {
+fn lookups_with_all_row_indexes() {
     rows_are_found(8 << 20, |row_indexes, tables| row_indexes >= tables);
 }
 
 #[test]
-fn with_finders_for_some() {
+fn lookups_with_some_row_indexes() {
     rows_are_found(20 << 10, |row_indexes, tables| row_indexes > 0 && row_indexes < tables);
 }
 
 #[test]
-fn without_finders() {
+fn lookups_without_row_indexes() {
     rows_are_found(0, |row_indexes, _| row_indexes == 0);
 }
 
 #[test]
-fn the_block_of_a_row_can_be_fetched_ahead() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = FjallEngine::open(directory.path(), FjallConfig::default()).unwrap();
+fn prefetch_finds_block() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = FjallEngine::open(dir.path(), FjallConfig::default()).unwrap();
     let mut store = engine.open_group(GroupId(1)).unwrap();
     let key = |number: u64| bytes(&format!("{number:05}"));
     let mut changes = (0..1000).map(|number| (key(number), Some(key(number).into()))).collect();
@@ -104,27 +104,27 @@ fn the_block_of_a_row_can_be_fetched_ahead() {
     store.persister().persist().unwrap();
     store.persister().compact(Effort::Needed).unwrap();
     let group = engine.meter().budget.all().remove(0);
-    let found = |numbers: std::ops::Range<u64>| {
+    let prefetched = |numbers: std::ops::Range<u64>| {
         numbers.filter(|number| group.tree.prefetch(&key(*number))).count()
     };
-    assert_eq!(found(0..1000), 1000);
+    assert_eq!(prefetched(0..1000), 1000);
     // Allow for Bloom filter false positives.
-    assert!(found(1000..2000) < 100);
+    assert!(prefetched(1000..2000) < 100);
 }
 
 /// Lookups answered by Bloom filters count as fast, so absent keys do not look disk-bound.
 #[test]
-fn what_is_absent_does_not_wait_for_a_disk() {
-    let directory = tempfile::tempdir().unwrap();
+fn absent_keys_are_not_disk_bound() {
+    let dir = tempfile::tempdir().unwrap();
     let config = FjallConfig { cache_bytes: 0, ..FjallConfig::default() };
-    let mut engine = FjallEngine::open(directory.path(), config).unwrap();
+    let mut engine = FjallEngine::open(dir.path(), config).unwrap();
     let mut store = engine.open_group(GroupId(1)).unwrap();
     commit(&mut store, 1, &[put("a", "1"), put("c", "1")]);
     store.persister().persist().unwrap();
     let meter = engine.meter();
-    let waits = &meter.trees.row_indexes.waits;
+    let sampler = &meter.trees.row_indexes.waits;
     for _ in 0..100 {
-        waits.note(std::time::Duration::from_secs(1));
+        sampler.note(std::time::Duration::from_secs(1));
         for _ in 0..100 {
             assert_eq!(got(store.get(b"b")), None);
         }

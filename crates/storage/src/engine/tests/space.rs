@@ -57,7 +57,7 @@ fn settle(store: &FjallStore) -> (Compacted, usize) {
             last @ (Compacted::Held | Compacted::Nothing) => return (last, reclaims),
         }
     }
-    panic!("it does not end");
+    panic!("compaction does not terminate");
 }
 
 /// Also writes a new highest key, so that the upper tables' key range extends beyond the lower
@@ -79,18 +79,18 @@ fn one_is_left(store: &FjallStore) {
 }
 
 #[test]
-fn the_space_of_deleted_rows_is_given_back() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = open(directory.path());
+fn deleted_rows_are_reclaimed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path());
     let mut store = engine.open_group(ONE).unwrap();
     fill(&mut store);
-    let before = size(directory.path());
+    let before = size(dir.path());
     assert!(before > ROWS << 9, "{before}");
     delete_all_but_one(&mut store);
     let (last, reclaims) = settle(&store);
     assert_eq!(last, Compacted::Nothing);
     assert!(reclaims > 0);
-    let after = size(directory.path());
+    let after = size(dir.path());
     assert!(after < before / 20, "{before} bytes before, {after} after");
     one_is_left(&store);
     assert!(engine.counts().reclaims > 0);
@@ -98,29 +98,29 @@ fn the_space_of_deleted_rows_is_given_back() {
 }
 
 #[test]
-fn deletions_that_were_persisted_before_a_restart_count_after_it() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = open(directory.path());
+fn reclamation_resumes_after_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path());
     let mut store = engine.open_group(ONE).unwrap();
     fill(&mut store);
     delete_all_but_one(&mut store);
     drop((store, engine));
-    let before = size(directory.path());
-    let mut engine = open(directory.path());
+    let before = size(dir.path());
+    let mut engine = open(dir.path());
     let store = engine.open_group(ONE).unwrap();
     settle(&store);
-    let after = size(directory.path());
+    let after = size(dir.path());
     assert!(after < before / 20, "{before} bytes before, {after} after");
     one_is_left(&store);
 }
 
 #[test]
-fn a_view_keeps_what_it_sees_and_its_space_until_it_is_closed() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = open(directory.path());
+fn open_view_pins_space() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path());
     let mut store = engine.open_group(ONE).unwrap();
     fill(&mut store);
-    let before = size(directory.path());
+    let before = size(dir.path());
     let view = store.view().unwrap();
     delete_all_but_one(&mut store);
     assert_eq!(settle(&store), (Compacted::Held, 0));
@@ -128,7 +128,7 @@ fn a_view_keeps_what_it_sees_and_its_space_until_it_is_closed() {
     one_is_left(&store);
     drop(view);
     assert_eq!(settle(&store).0, Compacted::Nothing);
-    let after = size(directory.path());
+    let after = size(dir.path());
     assert!(after < before / 20, "{before} bytes before, {after} after");
     // A view opened between compactions also sees all rows.
     let view = store.view().unwrap();
@@ -145,9 +145,9 @@ fn fill_again(store: &mut FjallStore) {
 
 // Compacting for a few tombstones would cost more than it reclaims.
 #[test]
-fn few_deletions_wait() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = open(directory.path());
+fn few_tombstones_do_not_trigger_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path());
     let mut store = engine.open_group(ONE).unwrap();
     fill(&mut store);
     write(&mut store, ROWS, (0..ROWS).step_by(8).map(|number| delete(&key(number))));
@@ -156,18 +156,18 @@ fn few_deletions_wait() {
     // Further deletions cross the threshold.
     write(&mut store, 2 * ROWS, (1..ROWS).step_by(4).map(|number| delete(&key(number))));
     store.persister().persist().unwrap();
-    let before = size(directory.path());
+    let before = size(dir.path());
     assert!(settle(&store).1 > 0);
-    let after = size(directory.path());
+    let after = size(dir.path());
     assert!(after < before - before / 4, "{before} bytes before, {after} after");
     assert_eq!(rows(&store).len() as u64, ROWS * 5 / 8);
 }
 
 // A view is unaffected by later writes, deletions and compactions.
 #[test]
-fn merges_and_views_agree_with_a_model() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut engine = open(directory.path());
+fn compactions_and_views_match_model() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = open(dir.path());
     let mut store = engine.open_group(ONE).unwrap();
     let (mut random, mut model, mut views) = (SplitMix64::new(7), Rows::new(), Vec::new());
     let mut reclaims = 0;
@@ -190,20 +190,20 @@ fn merges_and_views_agree_with_a_model() {
             store.persister().persist().unwrap();
         }
         if random.below(4) == 0 {
-            let done = store.persister().compact(Effort::Space).unwrap();
-            reclaims += usize::from(done == Compacted::Reclaimed);
+            let outcome = store.persister().compact(Effort::Space).unwrap();
+            reclaims += usize::from(outcome == Compacted::Reclaimed);
         }
         match random.below(8) {
             0 => views.push((store.view().unwrap(), model.clone())),
             1 | 2 if !views.is_empty() => {
-                let (view, seen) = views.swap_remove(random.below(views.len() as u64) as usize);
-                assert_eq!(view_rows(&view), seen);
+                let (view, expected) = views.swap_remove(random.below(views.len() as u64) as usize);
+                assert_eq!(view_rows(&view), expected);
             }
             3 => assert_eq!(rows(&store), model),
             _ => {}
         }
     }
-    views.into_iter().for_each(|(view, seen)| assert_eq!(view_rows(&view), seen));
+    views.into_iter().for_each(|(view, expected)| assert_eq!(view_rows(&view), expected));
     store.persister().persist().unwrap();
     let (last, more) = settle(&store);
     assert_eq!(last, Compacted::Nothing);

@@ -19,10 +19,10 @@ struct OnDisk {
 
 impl OnDisk {
     fn new(overlay_bytes: usize) -> Self {
-        let directory = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let config = FjallConfig { overlay_bytes, cache_bytes: 4000, block_cache_bytes: 1 << 20 };
-        let engine = FjallEngine::open(&directory.path().join("state"), config).unwrap();
-        Self { directory, config, engine: Some(engine) }
+        let engine = FjallEngine::open(&dir.path().join("state"), config).unwrap();
+        Self { directory: dir, config, engine: Some(engine) }
     }
 }
 
@@ -55,7 +55,7 @@ macro_rules! for_every_engine {
         mod on_disk {
             $(#[test] fn $name() { super::$name(super::OnDisk::new(1 << 20)); })*
         }
-        mod on_disk_with_a_small_overlay {
+        mod on_disk_small_overlay {
             $(#[test] fn $name() { super::$name(super::OnDisk::new(600)); })*
         }
         mod memory {
@@ -65,17 +65,17 @@ macro_rules! for_every_engine {
 }
 
 for_every_engine!(
-    commits_are_visible_at_once,
-    a_view_stays_as_it_was,
-    what_was_persisted_outlives_a_restart,
-    a_position_without_rows_is_persisted_too,
-    groups_are_apart_and_dropped_as_a_whole,
-    an_install_takes_the_place_of_the_old_state_at_once,
-    an_interrupted_install_leaves_the_old_state,
-    random_work_agrees_with_a_model,
+    commits_are_visible_immediately,
+    view_is_isolated_from_later_commits,
+    persisted_commits_survive_restart,
+    empty_commit_persists_position,
+    groups_are_isolated,
+    install_replaces_state_atomically,
+    interrupted_install_keeps_old_state,
+    random_operations_match_model,
 );
 
-fn commits_are_visible_at_once(mut subject: impl Subject) {
+fn commits_are_visible_immediately(mut subject: impl Subject) {
     let mut store = subject.engine().open_group(ONE).unwrap();
     assert_eq!(store.applied(), LogId::ZERO);
     commit(&mut store, 1, &[put("a", "1"), put("b", "2"), put("", "empty key")]);
@@ -91,17 +91,17 @@ fn commits_are_visible_at_once(mut subject: impl Subject) {
     assert_eq!(pairs(store.range(b"z", b"a", 2)), []);
 }
 
-fn a_view_stays_as_it_was(mut subject: impl Subject) {
+fn view_is_isolated_from_later_commits(mut subject: impl Subject) {
     let mut store = subject.engine().open_group(ONE).unwrap();
     let persister = store.persister();
     let mut views = Vec::new();
     let mut model = Rows::new();
     for index in 1..=30 {
-        let (key, gone) = (format!("k{}", index % 7), format!("k{}", (index + 3) % 7));
+        let (key, deleted) = (format!("k{}", index % 7), format!("k{}", (index + 3) % 7));
         let value = format!("value {index}");
-        commit(&mut store, index, &[put(&key, &value), delete(&gone)]);
+        commit(&mut store, index, &[put(&key, &value), delete(&deleted)]);
         model.insert(bytes(&key), bytes(&value));
-        model.remove(&bytes(&gone));
+        model.remove(&bytes(&deleted));
         views.push((store.view().unwrap(), model.clone()));
         if index % 5 == 0 {
             persister.persist().unwrap();
@@ -115,7 +115,7 @@ fn a_view_stays_as_it_was(mut subject: impl Subject) {
     }
 }
 
-fn what_was_persisted_outlives_a_restart(mut subject: impl Subject) {
+fn persisted_commits_survive_restart(mut subject: impl Subject) {
     let mut store = subject.engine().open_group(ONE).unwrap();
     commit(&mut store, 1, &[put("a", "1"), put("b", "1")]);
     commit(&mut store, 2, &[put("a", "2"), delete("b")]);
@@ -140,7 +140,7 @@ fn what_was_persisted_outlives_a_restart(mut subject: impl Subject) {
     assert_eq!(store.applied(), at(3));
 }
 
-fn a_position_without_rows_is_persisted_too(mut subject: impl Subject) {
+fn empty_commit_persists_position(mut subject: impl Subject) {
     let mut store = subject.engine().open_group(ONE).unwrap();
     commit(&mut store, 7, &[]);
     assert_eq!(store.persister().persist().unwrap(), at(7));
@@ -149,25 +149,25 @@ fn a_position_without_rows_is_persisted_too(mut subject: impl Subject) {
     assert_eq!(subject.engine().open_group(ONE).unwrap().applied(), at(7));
 }
 
-fn groups_are_apart_and_dropped_as_a_whole(mut subject: impl Subject) {
-    let mut one = subject.engine().open_group(ONE).unwrap();
-    let mut two = subject.engine().open_group(TWO).unwrap();
-    commit(&mut one, 1, &[put("a", "of one")]);
-    commit(&mut two, 5, &[put("a", "of two")]);
-    assert_eq!(got(one.get(b"a")), Some(bytes("of one")));
-    one.persister().persist().unwrap();
-    two.persister().persist().unwrap();
-    drop((one, two));
+fn groups_are_isolated(mut subject: impl Subject) {
+    let mut first = subject.engine().open_group(ONE).unwrap();
+    let mut second = subject.engine().open_group(TWO).unwrap();
+    commit(&mut first, 1, &[put("a", "of one")]);
+    commit(&mut second, 5, &[put("a", "of two")]);
+    assert_eq!(got(first.get(b"a")), Some(bytes("of one")));
+    first.persister().persist().unwrap();
+    second.persister().persist().unwrap();
+    drop((first, second));
     subject.engine().drop_group(ONE).unwrap();
     assert_eq!(subject.engine().groups(), [TWO]);
     subject.restart();
     assert_eq!(subject.engine().groups(), [TWO]);
     assert!(rows(&subject.engine().open_group(ONE).unwrap()).is_empty());
-    let two = subject.engine().open_group(TWO).unwrap();
-    assert_eq!((got(two.get(b"a")), two.applied()), (Some(bytes("of two")), at(5)));
+    let second = subject.engine().open_group(TWO).unwrap();
+    assert_eq!((got(second.get(b"a")), second.applied()), (Some(bytes("of two")), at(5)));
 }
 
-fn an_install_takes_the_place_of_the_old_state_at_once(mut subject: impl Subject) {
+fn install_replaces_state_atomically(mut subject: impl Subject) {
     let mut old = subject.engine().open_group(ONE).unwrap();
     commit(&mut old, 3, &[put("a", "old"), put("b", "old")]);
     old.persister().persist().unwrap();
@@ -176,7 +176,7 @@ fn an_install_takes_the_place_of_the_old_state_at_once(mut subject: impl Subject
         assert_eq!((new.applied(), rows(&new)), (LogId::ZERO, Rows::new()));
         commit(&mut new, round, &[put("a", &format!("{round}"))]);
         commit(&mut new, round, &[put("c", &format!("{round}"))]);
-        assert_eq!(got(old.get(b"a")), Some(bytes("old")), "the old state goes on meanwhile");
+        assert_eq!(got(old.get(b"a")), Some(bytes("old")), "the old state stays readable");
         subject.engine().finish_install(ONE, &new).unwrap();
         assert_eq!(new.persister().persisted(), at(round));
         drop(new);
@@ -188,7 +188,7 @@ fn an_install_takes_the_place_of_the_old_state_at_once(mut subject: impl Subject
     }
 }
 
-fn an_interrupted_install_leaves_the_old_state(mut subject: impl Subject) {
+fn interrupted_install_keeps_old_state(mut subject: impl Subject) {
     let mut old = subject.engine().open_group(ONE).unwrap();
     commit(&mut old, 3, &[put("a", "old")]);
     old.persister().persist().unwrap();
@@ -204,7 +204,7 @@ fn an_interrupted_install_leaves_the_old_state(mut subject: impl Subject) {
     assert_eq!(rows(&store), Rows::from([(bytes("a"), bytes("old"))]));
 }
 
-fn random_work_agrees_with_a_model(mut subject: impl Subject) {
+fn random_operations_match_model(mut subject: impl Subject) {
     let mut random = SplitMix64::new(3);
     let (mut model, mut persisted) = (Rows::new(), (LogId::ZERO, Rows::new()));
     let mut store = subject.engine().open_group(ONE).unwrap();
@@ -233,10 +233,10 @@ fn random_work_agrees_with_a_model(mut subject: impl Subject) {
             1 => {
                 let limit = random.below(20) as usize;
                 let end = bytes("key 5");
-                let found = pairs(store.range(&key, &end, limit));
+                let actual = pairs(store.range(&key, &end, limit));
                 let expected = model.range(key.clone()..end.clone().max(key.clone())).take(limit);
                 assert_eq!(
-                    found,
+                    actual,
                     expected.map(|(k, v)| (k.clone(), v.clone())).collect::<Vec<_>>()
                 );
             }
@@ -259,8 +259,8 @@ fn random_work_agrees_with_a_model(mut subject: impl Subject) {
 }
 
 #[test]
-fn a_crash_of_the_memory_engine_loses_whole_commits_from_the_end() {
-    for kept in 0..=3 {
+fn memory_crash_loses_suffix_of_commits() {
+    for survivors in 0..=3 {
         let mut engine = MemoryEngine::new();
         let mut store = engine.open_group(ONE).unwrap();
         commit(&mut store, 1, &[put("a", "1"), put("b", "1")]);
@@ -270,11 +270,11 @@ fn a_crash_of_the_memory_engine_loses_whole_commits_from_the_end() {
         commit(&mut store, 4, &[delete("a"), put("b", "4")]);
         let mut after = engine.crash(|_, unsynced| {
             assert_eq!(unsynced, 3);
-            kept
+            survivors
         });
         let store = after.open_group(ONE).unwrap();
-        assert_eq!(store.applied(), at(1 + kept as u64));
-        let expected: &[(&str, &str)] = match kept {
+        assert_eq!(store.applied(), at(1 + survivors as u64));
+        let expected: &[(&str, &str)] = match survivors {
             0 => &[("a", "1"), ("b", "1")],
             1 => &[("a", "2")],
             2 => &[("a", "3"), ("c", "3")],
@@ -285,9 +285,9 @@ fn a_crash_of_the_memory_engine_loses_whole_commits_from_the_end() {
 }
 
 #[test]
-fn a_state_must_fit_the_log() {
+fn applied_position_must_lie_within_log() {
     assert!(fits(at(5), at(5), at(5)));
     assert!(fits(at(7), at(5), at(9)));
-    assert!(!fits(at(4), at(5), at(9)), "entries between are not in the log any more");
-    assert!(!fits(at(10), at(5), at(9)), "it has applied what the log never had");
+    assert!(!fits(at(4), at(5), at(9)), "the log is compacted past the state");
+    assert!(!fits(at(10), at(5), at(9)), "the state is ahead of the log");
 }
