@@ -44,8 +44,8 @@ impl Trouble {
     }
 
     /// Creates an error for a failed operation that left the state intact.
-    pub(crate) fn failed(group: GroupId, attempt: &str, error: impl fmt::Display) -> Self {
-        Self { group, reason: format!("{attempt}: {error}"), kind: TroubleKind::Failure }
+    pub(crate) fn failed(group: GroupId, context: &str, error: impl fmt::Display) -> Self {
+        Self { group, reason: format!("{context}: {error}"), kind: TroubleKind::Failure }
     }
 }
 

@@ -49,14 +49,16 @@ pub enum Event {
         /// The indexes of the entries.
         entries: Vec<Index>,
     },
-    /// The size of a group's keys, while `maxmemory` is set. Follows the [`Event::Applied`] of the same state.
+    /// The size of a group's keys, while `maxmemory` is set. Follows the [`Event::Applied`] of the
+    /// same state.
     Sized {
         /// The group.
         group: GroupId,
         /// The size in bytes.
         size: u64,
     },
-    /// A group alone exceeds `maxmemory`, or no longer does. The stage itself reports [`Event::Sized`].
+    /// A group alone exceeds `maxmemory`, or no longer does. The stage itself reports
+    /// [`Event::Sized`].
     Exceeds {
         /// The group.
         group: GroupId,
@@ -206,8 +208,8 @@ impl Event {
             Self::Victims { group, victims } => core.victims(group, victims),
             Self::Changed { group, keys } => core.changed(group, keys),
             Self::Joints { group } => core.joints_changed(group),
-            Self::Raised { group, level } => core.raised(group, level),
-            Self::DirectoryRaised(level) => core.directory_raised(level),
+            Self::Raised { group, level: version } => core.raised(group, version),
+            Self::DirectoryRaised(version) => core.directory_raised(version),
             Self::Checked { group, checked } => core.checked(group, checked),
             Self::Due { group, reads } => core.due(group, reads),
             Self::Barred { group, reads } => core.barred(group, reads),
@@ -220,7 +222,7 @@ impl Event {
             }
             // The flush belongs to a removed replica. Attributing it to the successor would
             // truncate log entries that the successor still needs.
-            Self::EnginePersisted { of, .. } if of.is_gone() => {}
+            Self::EnginePersisted { of: presence, .. } if presence.is_gone() => {}
             Self::EnginePersisted { group, applied, .. } => core.engine_persisted(group, applied),
             Self::SnapshotBuilt { group, built } => core.snapshot_built(group, built),
             Self::ChunkRead { group, to, meta, offset, data } => {

@@ -82,12 +82,12 @@ pub type Receipts = Vec<(GroupId, Receipt)>;
 /// Fails if the log has failed. The state of its tail is then unknown.
 pub fn carry_out<L: LogDriver>(
     driver: &mut L,
-    work: impl Iterator<Item = LogWork>,
+    requests: impl Iterator<Item = LogWork>,
     receipts: &mut Receipts,
 ) -> Result<(), LogError> {
     let mut batches = Batches::new();
-    for item in work {
-        match item {
+    for request in requests {
+        match request {
             LogWork::Write(group, batch) => batches.push((group, batch)),
             LogWork::Begin(group, base, opened) => {
                 driver.write(&mut batches, receipts)?;

@@ -42,8 +42,8 @@ fn difference_note(group: GroupId) -> String {
 
 /// Returns this directory's member identity in `group`.
 pub fn member<D: Disk>(directory: &Directory<D>, group: GroupId) -> Member {
-    let noted = directory.note(&replica_note(group)).and_then(|note| note.parse().ok());
-    as_replica(directory, noted.map_or(FOUNDING_REPLICA, ReplicaId))
+    let replica = directory.note(&replica_note(group)).and_then(|note| note.parse().ok());
+    as_replica(directory, replica.map_or(FOUNDING_REPLICA, ReplicaId))
 }
 
 /// Returns this directory's member identity with the given replica id.
@@ -79,8 +79,8 @@ pub fn set_log_begun<D: Disk>(directory: &mut Directory<D>) -> Result<(), Direct
 
 /// Returns the version that all initial members' directories had at bootstrap.
 pub fn founders_level<D: Disk>(directory: &Directory<D>) -> ClusterVersion {
-    let level = directory.note(FOUNDERS_LEVEL).and_then(|level| level.parse().ok());
-    level.map_or(ClusterVersion::FIRST, ClusterVersion::at_most)
+    let version = directory.note(FOUNDERS_LEVEL).and_then(|version| version.parse().ok());
+    version.map_or(ClusterVersion::FIRST, ClusterVersion::at_most)
 }
 
 /// Durably records the version of the initial members' directories, so that a new store can use it
@@ -90,11 +90,11 @@ pub fn founders_level<D: Disk>(directory: &Directory<D>) -> ClusterVersion {
 /// Fails if the directory cannot be written.
 pub fn set_founders_level<D: Disk>(
     directory: &mut Directory<D>,
-    level: ClusterVersion,
+    version: ClusterVersion,
 ) -> Result<(), DirectoryError> {
-    match level {
+    match version {
         ClusterVersion::FIRST => Ok(()),
-        level => directory.set_note(FOUNDERS_LEVEL, &level.to_string()),
+        version => directory.set_note(FOUNDERS_LEVEL, &version.to_string()),
     }
 }
 
@@ -160,13 +160,13 @@ pub fn set_initials<D: Disk>(
     groups: usize,
 ) -> Result<(), DirectoryError> {
     let replicas = replicas.min(nodes.len());
-    let most = nodes.len().min(CONTROLLER_REPLICAS_MAX);
+    let max_replicas = nodes.len().min(CONTROLLER_REPLICAS_MAX);
     // The controller gets an odd number of replicas.
-    let odd = most - usize::from(most.is_multiple_of(2));
+    let odd = max_replicas - usize::from(max_replicas.is_multiple_of(2));
     let controller = (groups > 1).then(|| (CONTROLLER, nodes.iter().take(odd).copied().collect()));
     let ids = (FIRST_GROUP.0..).map(GroupId).take(groups.max(1));
-    let groups = ids.enumerate().map(|(at, group)| {
-        let from = nodes.iter().cycle().skip(at % nodes.len().max(1));
+    let groups = ids.enumerate().map(|(index, group)| {
+        let from = nodes.iter().cycle().skip(index % nodes.len().max(1));
         (group, from.take(replicas).copied().collect())
     });
     // Must be atomic, because each group's initial slots depend on the number of groups.
@@ -191,9 +191,9 @@ pub fn founding_configuration<D: Disk>(directory: &Directory<D>) -> Option<Arc<C
 pub fn set_beginning<D: Disk>(
     directory: &mut Directory<D>,
     group: GroupId,
-    beginning: &Beginning,
+    initial_state: &Beginning,
 ) -> Result<(), DirectoryError> {
-    let text = match beginning {
+    let text = match initial_state {
         Beginning::Joined(GroupRef { joined, .. }) => format!("joined {joined}"),
         Beginning::AdoptingController { group, nodes } => {
             let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
@@ -227,12 +227,12 @@ pub fn beginning<D: Disk>(directory: &Directory<D>, group: GroupId) -> Option<Be
         return read_beginning(group, note);
     }
     directory.initial(CONTROLLER)?;
-    let founders = || directory.initials().filter(|(id, _)| *id != CONTROLLER);
+    let data_groups = || directory.initials().filter(|(id, _)| *id != CONTROLLER);
     if group == CONTROLLER {
         let nodes = |members: &[Member]| members.iter().map(|member| member.node).collect();
-        let founders = founders().map(|(id, members)| (id, nodes(members)));
-        return Some(Beginning::FoundingController(founders.collect()));
+        let data_groups = data_groups().map(|(id, members)| (id, nodes(members)));
+        return Some(Beginning::FoundingController(data_groups.collect()));
     }
-    let at = founders().position(|(id, _)| id == group)?;
-    Some(Beginning::FoundingGroup { group, at, of: founders().count() })
+    let index = data_groups().position(|(id, _)| id == group)?;
+    Some(Beginning::FoundingGroup { group, at: index, of: data_groups().count() })
 }

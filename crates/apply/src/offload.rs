@@ -75,13 +75,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &mut self,
         group: GroupId,
         batch: &'a [(LogId, Option<Bytes>)],
-        done: &mut Done<E, D>,
+        outputs: &mut Done<E, D>,
     ) -> Result<&'a [(LogId, Option<Bytes>)], Trouble> {
         let Some(machine) = self.machines().get(group) else { return Ok(&[]) };
         let applied = machine.applied().index;
-        let mut count = self.apply_prefix(group, batch, done)?;
+        let mut count = self.apply_prefix(group, batch, outputs)?;
         while count < batch.len() {
-            count += self.apply_prefix(group, &batch[count..], done)?;
+            count += self.apply_prefix(group, &batch[count..], outputs)?;
         }
         Ok(&batch[batch.partition_point(|(id, _)| id.index <= applied)..])
     }
@@ -95,7 +95,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &mut self,
         group: GroupId,
         batch: &[(LogId, Option<Bytes>)],
-        done: &mut Done<E, D>,
+        outputs: &mut Done<E, D>,
     ) -> Result<usize, Trouble> {
         self.prepare(group);
         let waits_for_disk = self.waits_for_disk();
@@ -103,8 +103,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         let Some(machine) = self.machines_mut().get_mut(group) else { return Ok(batch.len()) };
         let before = StateBefore::of(machine);
         // Skip entries that were queued before a snapshot superseded them.
-        let known = batch.iter().take_while(|(id, _)| id.index <= before.applied).count();
-        let new = &batch[known..];
+        let skipped = batch.iter().take_while(|(id, _)| id.index <= before.applied).count();
+        let new = &batch[skipped..];
         if new.len() > 1 && waits_for_disk {
             // Prefetch the rows together instead of reading them one at a time.
             machine.prefetch_replaced(new);
@@ -112,8 +112,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         let mut outcomes = Vec::new();
         let count =
             machine.apply_prefix(new, &mut outcomes).map_err(|error| Trouble::of(group, &error))?;
-        self.emit_apply_events(group, &before, outcomes, done);
-        Ok(known + count)
+        self.emit_apply_events(group, &before, outcomes, outputs);
+        Ok(skipped + count)
     }
 
     /// Takes a group's state machine out of the stage, to apply a slow entry on another thread.
@@ -134,13 +134,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     /// See [`Stage::apply`].
     pub fn take_back(
         &mut self,
-        lent: Offloaded<E::Store>,
-        done: &mut Done<E, D>,
+        offloaded: Offloaded<E::Store>,
+        outputs: &mut Done<E, D>,
     ) -> Result<(), Trouble> {
-        let Offloaded { group, machine, before, outcomes, .. } = lent;
+        let Offloaded { group, machine, before, outcomes, .. } = offloaded;
         self.machines_mut().insert(group, machine);
         let outcomes = outcomes.map_err(|error| Trouble::of(group, &error))?;
-        self.emit_apply_events(group, &before, outcomes, done);
+        self.emit_apply_events(group, &before, outcomes, outputs);
         Ok(())
     }
 
@@ -150,14 +150,14 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         group: GroupId,
         before: &StateBefore,
         outcomes: Vec<Outcome>,
-        done: &mut Done<E, D>,
+        outputs: &mut Done<E, D>,
     ) {
         let Some(machine) = self.machines_mut().get_mut(group) else { return };
         if !machine.effective_scripts().is_empty() {
             let entries = machine.effective_scripts().to_vec();
-            done.events.push(Event::ScriptsTookEffect { group, entries });
+            outputs.events.push(Event::ScriptsTookEffect { group, entries });
         }
-        done.events.push(Event::Applied {
+        outputs.events.push(Event::Applied {
             group,
             applied: machine.applied(),
             log_time: machine.log_time(),
@@ -165,24 +165,25 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             outcomes,
             events: machine.take_events(),
         });
-        done.events.extend(machine.size().map(|size| Event::Sized { group, size }));
+        outputs.events.extend(machine.size().map(|size| Event::Sized { group, size }));
         let keys = machine.changed();
         if !keys.is_empty() {
-            done.events.push(Event::Changed { group, keys });
+            outputs.events.push(Event::Changed { group, keys });
         }
         if machine.joint_changes() != before.joints {
-            done.events.push(Event::Joints { group });
+            outputs.events.push(Event::Joints { group });
         }
         if machine.level() != before.level {
-            done.events.push(Event::Raised { group, level: machine.level() });
+            outputs.events.push(Event::Raised { group, level: machine.level() });
         }
         if let Some(checked) = machine.checked().filter(|checked| checked.at > before.applied) {
-            done.events.push(Event::Checked { group, checked });
+            outputs.events.push(Event::Checked { group, checked });
         }
-        let acted = machine.stewarded();
-        if self.record_ownership_change(group, acted) {
-            let configuration = self.machines().get(group).and_then(|of| configuration(group, of));
-            done.events.push(Event::Stewarded { group, configuration });
+        let changed_at = machine.stewarded();
+        if self.record_ownership_change(group, changed_at) {
+            let configuration =
+                self.machines().get(group).and_then(|machine| configuration(group, machine));
+            outputs.events.push(Event::Stewarded { group, configuration });
         }
     }
 }

@@ -31,9 +31,10 @@ impl Lost {
     /// Returns whether a snapshot can replace the lost state: the log must continue from it, and it
     /// must belong to the same generation of the group.
     pub fn takes(&self, meta: &SnapshotMeta) -> bool {
-        let life = life_of(self.member.replica);
-        let is_same = meta.membership.members().all(|member| life_of(member.replica) == life);
-        is_same && meta.id.index >= self.base()
+        let generation = life_of(self.member.replica);
+        let is_same_generation =
+            meta.membership.members().all(|member| life_of(member.replica) == generation);
+        is_same_generation && meta.id.index >= self.base()
     }
 
     /// Returns the index of the entry that precedes the log.
@@ -89,10 +90,10 @@ impl<S: GroupStore, D: Disk> Filling<S, D> {
 
     /// Verifies the snapshot and imports it.
     pub fn run(self) -> Filled<S> {
-        let Self { arrival, store, staged, files } = self;
+        let Self { arrival: snapshot, store, staged, files } = self;
         let machine =
-            store.and_then(|store| fill(&files, arrival.group, &arrival.meta, store, staged));
-        Filled { arrival, machine }
+            store.and_then(|store| fill(&files, snapshot.group, &snapshot.meta, store, staged));
+        Filled { arrival: snapshot, machine }
     }
 }
 

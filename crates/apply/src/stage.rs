@@ -128,7 +128,7 @@ impl Task {
             | Self::Create { group, .. }
             | Self::Begin { group, .. }
             | Self::Remove { group, .. } => *group,
-            Self::Adopt(adopted) => adopted.lost.group,
+            Self::Adopt(fetched) => fetched.lost.group,
             // Node-wide tasks use a sentinel id.
             Self::Limit(_) | Self::RaiseDirectory(_) => GroupId(u32::MAX),
         }
@@ -175,11 +175,11 @@ pub struct LongRead {
 }
 
 impl LongRead {
-    /// Lets `put_off` defer the read until there is buffer space for its reply. Returns `None` if
+    /// Lets `defer` postpone the read until there is buffer space for its reply. Returns `None` if
     /// the read was deferred.
-    pub fn unless(self, put_off: impl FnOnce(Question) -> Option<Question>) -> Option<Self> {
+    pub fn unless(self, defer: impl FnOnce(Question) -> Option<Question>) -> Option<Self> {
         let Self { group, question, read } = self;
-        put_off(question).map(|question| Self { group, question, read })
+        defer(question).map(|question| Self { group, question, read })
     }
 
     /// Executes the read, and returns the caller and the answer.
@@ -297,13 +297,13 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     }
 
     /// Sets the store-wide `maxmemory` limit, and reports each group's size.
-    fn set_limit(&mut self, limit: Limit, done: &mut Done<E, D>) -> Result<(), Trouble> {
+    fn set_limit(&mut self, limit: Limit, outputs: &mut Done<E, D>) -> Result<(), Trouble> {
         self.limit = limit;
         for (group, machine) in self.machines.iter_mut() {
             machine.set_limit(limit);
             // This fully counts a small state. A large one is counted in idle time.
             machine.count_expiring().map_err(|error| Trouble::of(group, &error))?;
-            done.events.extend(machine.size().map(|size| Event::Sized { group, size }));
+            outputs.events.extend(machine.size().map(|size| Event::Sized { group, size }));
         }
         Ok(())
     }
@@ -339,8 +339,8 @@ impl<E: Engine, D: Disk> Stage<E, D> {
 
     /// Records the index of the group's last slot ownership change. Returns whether the index
     /// changed.
-    pub(crate) fn record_ownership_change(&mut self, group: GroupId, acted: Index) -> bool {
-        std::mem::replace(self.stewarded.of(group), acted) != acted
+    pub(crate) fn record_ownership_change(&mut self, group: GroupId, changed_at: Index) -> bool {
+        std::mem::replace(self.stewarded.of(group), changed_at) != changed_at
     }
 
     /// Executes reads against a single state. Answers for local clients are passed to `answer`, and
@@ -354,14 +354,14 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         log_time: LogTime,
         reads: impl Iterator<Item = Question>,
         mut answer: impl FnMut(Caller, Answer),
-        done: &mut Done<E, D>,
+        outputs: &mut Done<E, D>,
     ) -> Result<(), Trouble> {
         let machine = self.machines.get(group);
-        let (mut inward, mut due, mut barred) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut internal, mut due, mut barred) = (Vec::new(), Vec::new(), Vec::new());
         for question in reads {
-            let asked = machine.map(|machine| machine.ask(&question.read, log_time));
-            let asked = asked.transpose().map_err(|error| Trouble::of(group, &error))?;
-            let reply = match asked {
+            let result = machine.map(|machine| machine.ask(&question.read, log_time));
+            let result = result.transpose().map_err(|error| Trouble::of(group, &error))?;
+            let reply = match result {
                 None => Answer::Failed(Failure::Unavailable),
                 Some(Asked::Answer(QueryAnswer::Reply(reply))) => Answer::Reply(reply),
                 Some(Asked::Answer(QueryAnswer::Due)) => {
@@ -373,7 +373,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                     continue;
                 }
                 Some(Asked::Aside(read)) => {
-                    done.errands.push(BackgroundJob::Answer(Box::new(LongRead {
+                    outputs.errands.push(BackgroundJob::Answer(Box::new(LongRead {
                         group,
                         question,
                         read,
@@ -382,18 +382,18 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                 }
             };
             match question.caller.is_inward() {
-                true => inward.push((question.caller, reply)),
+                true => internal.push((question.caller, reply)),
                 false => answer(question.caller, reply),
             }
         }
-        if !inward.is_empty() {
-            done.events.push(Event::Answered(inward));
+        if !internal.is_empty() {
+            outputs.events.push(Event::Answered(internal));
         }
         if !barred.is_empty() {
-            done.events.push(Event::Barred { group, reads: barred });
+            outputs.events.push(Event::Barred { group, reads: barred });
         }
         if !due.is_empty() {
-            done.events.push(Event::Due { group, reads: due });
+            outputs.events.push(Event::Due { group, reads: due });
         }
         Ok(())
     }
@@ -402,16 +402,16 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     ///
     /// # Errors
     /// Any error is fatal to the stage.
-    pub fn carry_out(&mut self, task: Task, done: &mut Done<E, D>) -> Result<(), Trouble> {
+    pub fn carry_out(&mut self, task: Task, outputs: &mut Done<E, D>) -> Result<(), Trouble> {
         match task {
-            Task::BuildSnapshot { group } => return self.build_snapshot(group, done),
+            Task::BuildSnapshot { group } => return self.build_snapshot(group, outputs),
             Task::ReadChunk { group, to, meta, offset, max } => {
                 let data = self.transfers.read(group, &meta, offset, max).unwrap_or_else(|error| {
                     // An empty chunk makes the core request a new snapshot.
                     warn!(%group, %error, "cannot read snapshot chunk");
                     Vec::new()
                 });
-                done.events.push(Event::ChunkRead { group, to, meta, offset, data });
+                outputs.events.push(Event::ChunkRead { group, to, meta, offset, data });
             }
             Task::WriteChunk { group, meta, offset, data } => {
                 let written = self.transfers.write(group, &meta, offset, &data);
@@ -421,11 +421,11 @@ impl<E: Engine, D: Disk> Stage<E, D> {
                     self.transfers.give_up(group);
                     0
                 });
-                done.events.push(Event::ChunkWritten { group, meta, end });
+                outputs.events.push(Event::ChunkWritten { group, meta, end });
             }
-            Task::InstallSnapshot { group, meta } => self.install(group, meta, done),
-            Task::Adopt(adopted) => self.adopt(*adopted, done),
-            Task::Limit(limit) => return self.set_limit(limit, done),
+            Task::InstallSnapshot { group, meta } => self.install(group, meta, outputs),
+            Task::Adopt(fetched) => self.adopt(*fetched, outputs),
+            Task::Limit(limit) => return self.set_limit(limit, outputs),
             Task::Quota { group, bytes } => {
                 self.prepare(group);
                 if let Some(machine) = self.machines.get_mut(group) {
@@ -435,15 +435,15 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             Task::ChooseVictims { group } => {
                 let victims = self.machines.get_mut(group).map(Machine::victims).transpose();
                 let victims = victims.map_err(|error| Trouble::of(group, &error))?;
-                done.events.push(Event::Victims { group, victims: victims.unwrap_or_default() });
+                outputs.events.push(Event::Victims { group, victims: victims.unwrap_or_default() });
             }
-            Task::Create { group, member } => return self.create(group, member, done),
-            Task::Begin { group, member, beginning } => {
-                return self.begin(group, member, &beginning, done);
+            Task::Create { group, member } => return self.create(group, member, outputs),
+            Task::Begin { group, member, beginning: initial_state } => {
+                return self.begin(group, member, &initial_state, outputs);
             }
-            Task::Remove { group, member } => return self.remove(group, member, done),
-            Task::RaiseDirectory(level) => match self.directory().raise_level(level) {
-                Ok(()) => done.events.push(Event::DirectoryRaised(level)),
+            Task::Remove { group, member } => return self.remove(group, member, outputs),
+            Task::RaiseDirectory(version) => match self.directory().raise_level(version) {
+                Ok(()) => outputs.events.push(Event::DirectoryRaised(version)),
                 // The core will retry.
                 Err(error) => {
                     warn!(%error, "cannot raise the data directory's cluster version")
@@ -453,40 +453,45 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         Ok(())
     }
 
-    fn build_snapshot(&self, group: GroupId, done: &mut Done<E, D>) -> Result<(), Trouble> {
+    fn build_snapshot(&self, group: GroupId, outputs: &mut Done<E, D>) -> Result<(), Trouble> {
         let export = self.machines.get(group).map(Machine::export).transpose();
         match (export, self.members.get(&group)) {
             (Ok(Some(export)), Some(members)) => {
                 let (members, files) = (members.clone(), self.transfers.files().clone());
-                let building = Building { group, export, members, files };
-                done.errands.push(BackgroundJob::Build(Box::new(building)));
+                let build = Building { group, export, members, files };
+                outputs.errands.push(BackgroundJob::Build(Box::new(build)));
                 return Ok(());
             }
             (Err(error), _) if error.is_damage() => return Err(Trouble::of(group, &error)),
             (Err(error), _) => warn!(%group, %error, "cannot read the state for a snapshot"),
             _ => {}
         }
-        done.events.push(Event::SnapshotBuilt { group, built: None });
+        outputs.events.push(Event::SnapshotBuilt { group, built: None });
         Ok(())
     }
 
-    fn install(&mut self, group: GroupId, meta: Box<SnapshotMeta>, done: &mut Done<E, D>) {
+    fn install(&mut self, group: GroupId, meta: Box<SnapshotMeta>, outputs: &mut Done<E, D>) {
         let (staged, store) = match self.transfers.take(group, &meta) {
             Ok(staged) => (Some(staged), self.engine.begin_install(group).map_err(Into::into)),
             Err(error) => (None, Err(error)),
         };
-        let (arrival, files) =
+        let (snapshot, files) =
             (IncomingSnapshot { group, meta, lost: None }, self.transfers.files().clone());
-        done.errands.push(BackgroundJob::Fill(Box::new(Filling { arrival, store, staged, files })));
+        outputs.errands.push(BackgroundJob::Fill(Box::new(Filling {
+            arrival: snapshot,
+            store,
+            staged,
+            files,
+        })));
     }
 
-    fn adopt(&mut self, Adopted { lost, meta }: Adopted, done: &mut Done<E, D>) {
+    fn adopt(&mut self, Adopted { lost, meta }: Adopted, outputs: &mut Done<E, D>) {
         let group = lost.group;
         let store = self.engine.begin_install(group).map_err(Into::into);
-        let arrival = IncomingSnapshot { group, meta: Box::new(meta), lost: Some(lost) };
+        let snapshot = IncomingSnapshot { group, meta: Box::new(meta), lost: Some(lost) };
         let files = self.transfers.files().clone();
-        done.errands.push(BackgroundJob::Fill(Box::new(Filling {
-            arrival,
+        outputs.errands.push(BackgroundJob::Fill(Box::new(Filling {
+            arrival: snapshot,
             store,
             staged: None,
             files,
@@ -500,10 +505,10 @@ impl<E: Engine, D: Disk> Stage<E, D> {
     /// Fails if the import was to replace a lost state and did not succeed.
     pub fn installed(
         &mut self,
-        filled: Filled<E::Store>,
-        done: &mut Done<E, D>,
+        import: Filled<E::Store>,
+        outputs: &mut Done<E, D>,
     ) -> Result<(), Trouble> {
-        let Filled { arrival: IncomingSnapshot { group, meta, lost }, machine } = filled;
+        let Filled { arrival: IncomingSnapshot { group, meta, lost }, machine } = import;
         let installed = machine.and_then(|machine| {
             if !injected(InjectedBug::LogCutEarly) {
                 self.engine.finish_install(group, machine.store())?;
@@ -526,25 +531,25 @@ impl<E: Engine, D: Disk> Stage<E, D> {
             }
             Err(error) => {
                 warn!(%group, %error, "cannot install snapshot");
-                done.events.push(Event::SnapshotInstalled { group, meta, state: None });
+                outputs.events.push(Event::SnapshotInstalled { group, meta, state: None });
                 return Ok(());
             }
         };
         info!(%group, id = %meta.id, bytes = meta.bytes, "snapshot installed");
         let (applied, log_time, next_due) =
             (machine.applied(), machine.log_time(), machine.next_due());
-        let level = machine.level();
+        let version = machine.level();
         self.members.insert(group, (meta.membership_id, Arc::clone(&meta.membership)));
         let configuration = configuration(group, &machine);
         self.machines.insert(group, machine);
         // Count the state's size even if no entry follows.
         self.prepare(group);
         self.stewarded.remove(group);
-        done.events.push(Event::Stewarded { group, configuration });
-        done.events.push(Event::Raised { group, level });
+        outputs.events.push(Event::Stewarded { group, configuration });
+        outputs.events.push(Event::Raised { group, level: version });
         let Some(lost) = lost else {
             let state = Some((log_time, next_due));
-            done.events.push(Event::SnapshotInstalled { group, meta, state });
+            outputs.events.push(Event::SnapshotInstalled { group, meta, state });
             return Ok(());
         };
         // The log completes the installation, as it does after a crash, and then reports the
@@ -552,12 +557,12 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         let opened = Opened {
             recovered: lost.recovered,
             applied,
-            level,
+            level: version,
             log_time,
             next_due,
             ..self.empty_replica(group, lost.member)
         };
-        done.log.push(LogWork::Adopt(Box::new(opened)));
+        outputs.log.push(LogWork::Adopt(Box::new(opened)));
         notes::forget_damage(&mut self.directory(), group)
             .map_err(|error| Trouble::failed(group, "cannot clear the corruption note", error))
     }
@@ -594,14 +599,14 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &mut self,
         group: GroupId,
         member: Member,
-        done: &mut Done<E, D>,
+        outputs: &mut Done<E, D>,
     ) -> Result<(), Trouble> {
         let machine =
             self.note(group, member).and_then(|()| Ok(machine(self.empty_state(group)?)?));
         let failed = |error| Trouble::failed(group, "cannot create a replica", error);
         self.machines.insert(group, machine.map_err(failed)?);
         let opened = self.empty_replica(group, member);
-        done.events.push(Event::Opened(Box::new(opened)));
+        outputs.events.push(Event::Opened(Box::new(opened)));
         Ok(())
     }
 
@@ -611,18 +616,18 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &mut self,
         group: GroupId,
         member: Member,
-        beginning: &Beginning,
-        done: &mut Done<E, D>,
+        initial_state: &Beginning,
+        outputs: &mut Done<E, D>,
     ) -> Result<(), Trouble> {
         if self.machines.contains(group) {
             return Ok(());
         }
         let machine = self
-            .found(group, member, beginning)
+            .found(group, member, initial_state)
             .map_err(|error| Trouble::failed(group, "cannot bootstrap the group", error))?;
         if let Some(configuration) = configuration(group, &machine) {
             let configuration = Some(configuration);
-            done.events.push(Event::Stewarded { group, configuration });
+            outputs.events.push(Event::Stewarded { group, configuration });
         }
         let membership = Arc::new(Membership::new([member], []));
         let base = Base { id: BEGINS_AFTER, membership, ..Base::default() };
@@ -631,7 +636,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         let recovered = Recovered { base: Some(base.clone()), applied, ..Recovered::default() };
         let opened =
             Opened { recovered, applied: BEGINS_AFTER, ..self.empty_replica(group, member) };
-        done.log.push(LogWork::Begin(group, base, Box::new(opened)));
+        outputs.log.push(LogWork::Begin(group, base, Box::new(opened)));
         Ok(())
     }
 
@@ -639,24 +644,24 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         &mut self,
         group: GroupId,
         member: Member,
-        beginning: &Beginning,
+        initial_state: &Beginning,
     ) -> Result<Machine<E::Store>, BoxError> {
         self.note(group, member)?;
-        notes::set_beginning(&mut self.directory(), group, beginning)?;
+        notes::set_beginning(&mut self.directory(), group, initial_state)?;
         let store = self.empty_state(group)?;
-        Ok(machine(Machine::found(store, BEGINS_AFTER, &*beginning.steward())?)?)
+        Ok(machine(Machine::found(store, BEGINS_AFTER, &*initial_state.steward())?)?)
     }
 
     fn remove(
         &mut self,
         group: GroupId,
         member: Member,
-        done: &mut Done<E, D>,
+        outputs: &mut Done<E, D>,
     ) -> Result<(), Trouble> {
         let failed = |error: BoxError| Trouble::failed(group, "cannot remove the replica", error);
         let write_tombstone = |stage: &Self| {
-            let buried = stage.directory().set_removed(group, member.replica);
-            buried.map_err(|error| failed(error.into()))
+            let result = stage.directory().set_removed(group, member.replica);
+            result.map_err(|error| failed(error.into()))
         };
         // Write the tombstone first, so that the replica cannot come back without its state.
         if !injected(InjectedBug::StateBeforeTombstone) {
@@ -670,7 +675,7 @@ impl<E: Engine, D: Disk> Stage<E, D> {
         if injected(InjectedBug::StateBeforeTombstone) {
             write_tombstone(self)?;
         }
-        done.log.push(LogWork::Forget(group, member));
+        outputs.log.push(LogWork::Forget(group, member));
         Ok(())
     }
 }

@@ -105,11 +105,11 @@ pub fn open_log<D: Disk>(
 /// Fails if the log or the directory cannot be written.
 pub fn bootstrap_groups<D: Disk>(
     log: &mut Log<D>,
-    proven: BTreeMap<GroupId, Recovered<Bytes>>,
+    logs: BTreeMap<GroupId, Recovered<Bytes>>,
     directory: &mut Directory<D>,
 ) -> Result<Replicas, OpeningError> {
     let mut replicas = Replicas::new();
-    for (group, recovered) in proven {
+    for (group, recovered) in logs {
         let member = notes::member(directory, group);
         if directory.is_removed(group, member.replica) {
             // The node crashed after writing the tombstone but before dropping the log.
@@ -120,26 +120,26 @@ pub fn bootstrap_groups<D: Disk>(
     }
     // Bootstrap the groups that list this directory as an initial member and have neither a log nor
     // a tombstone.
-    let founder = notes::as_replica(directory, FOUNDING_REPLICA);
-    let founded: Vec<_> = directory
+    let initial_member = notes::as_replica(directory, FOUNDING_REPLICA);
+    let new_groups: Vec<_> = directory
         .initials()
         .filter(|(group, initial)| {
-            initial.contains(&founder)
+            initial.contains(&initial_member)
                 && !replicas.contains_key(group)
                 && !directory.is_removed(*group, FOUNDING_REPLICA)
         })
         .map(|(group, members)| (group, members.to_vec()))
         .collect();
-    let ids: Vec<GroupId> = founded.iter().map(|(group, _)| *group).collect();
+    let ids: Vec<GroupId> = new_groups.iter().map(|(group, _)| *group).collect();
     directory.use_initials(&ids, FOUNDING_REPLICA)?;
     let mut bases = Vec::new();
-    for (group, initial) in founded {
+    for (group, initial) in new_groups {
         let membership = Arc::new(Membership::new(initial, Vec::new()));
         let id = notes::beginning(directory, group).map_or(LogId::ZERO, |_| BEGINS_AFTER);
         let base = Base { id, membership, ..Base::default() };
         bases.push((group, base.clone()));
         let recovered = Recovered { base: Some(base), ..Recovered::default() };
-        replicas.insert(group, (founder, recovered));
+        replicas.insert(group, (initial_member, recovered));
     }
     log.create_groups(&bases)?;
     Ok(replicas)
@@ -206,8 +206,8 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
         if let Some(damage) = notes::damage(self.directory, group) {
             verify_suspect_state(self.engine, group, damage)?;
         }
-        let beginning = notes::beginning(self.directory, group);
-        let (machine, recovered) = self.state(group, recovered, beginning)?;
+        let initial_state = notes::beginning(self.directory, group);
+        let (machine, recovered) = self.state(group, recovered, initial_state)?;
         let Some(machine) = machine else {
             let base = ends(&recovered).0;
             error!(
@@ -242,7 +242,7 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
         &mut self,
         group: GroupId,
         mut recovered: Recovered<Bytes>,
-        beginning: Option<Beginning>,
+        initial_state: Option<Beginning>,
     ) -> Result<RecoveredState<E::Store>, OpeningError> {
         let mut had_state = false;
         self.take_back(group, &recovered)?;
@@ -260,7 +260,7 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
                 }
             }
             Err(error) => match self.engine.proof_of_damage(group)? {
-                Some(proof) => put_aside(self.engine, group, &proof)?,
+                Some(corruption) => put_aside(self.engine, group, &corruption)?,
                 // The state is intact, so a new one would hit the same error.
                 None => return Err(error),
             },
@@ -268,17 +268,17 @@ impl<E: Engine, D: Disk> Opener<'_, E, D> {
         // The state is rebuilt by replay, which needs the whole log.
         let recovered = self.log.reload(group, recovered)?;
         let (base, last) = ends(&recovered);
-        let beginning = beginning.filter(|_| base == BEGINS_AFTER);
+        let initial_state = initial_state.filter(|_| base == BEGINS_AFTER);
         put_aside(self.engine, group, "the log does not continue from its applied index")?;
-        if base != LogId::ZERO && beginning.is_none() {
+        if base != LogId::ZERO && initial_state.is_none() {
             return Ok((None, recovered));
         }
         if base != last && had_state {
             warn!(%group, "state is inconsistent with the log; rebuilding it from the log");
         }
         let mut store = self.engine.open_group(group)?;
-        if let Some(beginning) = beginning {
-            store = Machine::found(store, BEGINS_AFTER, &*beginning.steward())?;
+        if let Some(initial_state) = initial_state {
+            store = Machine::found(store, BEGINS_AFTER, &*initial_state.steward())?;
         }
         Ok((Some(machine(store)?), recovered))
     }
@@ -313,7 +313,7 @@ fn verify_suspect_state<E: Engine>(
     suspicion: &str,
 ) -> Result<(), OpeningError> {
     match engine.proof_of_damage(group)? {
-        Some(proof) => put_aside(engine, group, &proof),
+        Some(corruption) => put_aside(engine, group, &corruption),
         None => {
             info!(%group, suspicion, "state verified after a read error; no corruption found");
             Ok(())
@@ -321,9 +321,9 @@ fn verify_suspect_state<E: Engine>(
     }
 }
 
-fn put_aside<E: Engine>(engine: &mut E, group: GroupId, why: &str) -> Result<(), OpeningError> {
+fn put_aside<E: Engine>(engine: &mut E, group: GroupId, reason: &str) -> Result<(), OpeningError> {
     if let Some(path) = engine.put_aside(group)? {
-        error!(%group, why, path = %path.display(), "unusable state quarantined");
+        error!(%group, reason, path = %path.display(), "unusable state quarantined");
     }
     Ok(())
 }
@@ -331,8 +331,8 @@ fn put_aside<E: Engine>(engine: &mut E, group: GroupId, why: &str) -> Result<(),
 /// Returns whether the log continues from a state's applied position.
 fn log_continues_from(applied: LogId, recovered: &Recovered<Bytes>) -> bool {
     let (base, last) = ends(recovered);
-    let is_same = recovered.term_at(applied.index).is_none_or(|term| term == applied.term);
-    fits(applied, base, last) && is_same
+    let term_matches = recovered.term_at(applied.index).is_none_or(|term| term == applied.term);
+    fits(applied, base, last) && term_matches
 }
 
 /// Returns the entry that precedes the log, and the log's last entry.

@@ -63,8 +63,8 @@ impl<D: Disk> Transfers<D> {
         offset: u64,
         max: usize,
     ) -> Result<Vec<u8>, BoxError> {
-        let known = self.sending.get(&group).is_some_and(|reader| reader.meta() == meta);
-        if !known {
+        let is_open = self.sending.get(&group).is_some_and(|reader| reader.meta() == meta);
+        if !is_open {
             self.sending.insert(group, self.files.read(group, meta.id)?);
         }
         let Some(reader) = self.sending.get_mut(&group) else { return Ok(Vec::new()) };
@@ -82,13 +82,13 @@ impl<D: Disk> Transfers<D> {
         offset: u64,
         data: &[u8],
     ) -> Result<u64, BoxError> {
-        let known = self.receiving.get(&group).is_some_and(|receiver| receiver.meta() == meta);
-        if !known {
+        let is_open = self.receiving.get(&group).is_some_and(|receiver| receiver.meta() == meta);
+        if !is_open {
             let receiver = self.files.resume(group, meta.clone())?;
-            let there = receiver.offset();
-            if there > 0 {
-                info!(%group, id = %meta.id, there, bytes = meta.bytes, "resuming snapshot");
-                self.counts.resumed += there;
+            let staged = receiver.offset();
+            if staged > 0 {
+                info!(%group, id = %meta.id, staged, bytes = meta.bytes, "resuming snapshot");
+                self.counts.resumed += staged;
             }
             self.receiving.insert(group, receiver);
         }
@@ -142,14 +142,14 @@ impl<V: StoreView, D: Disk> Building<V, D> {
         self.group
     }
 
-    /// Writes the snapshot, and returns the event for the event loop. Calls `wrote` with the size
-    /// of each chunk written.
+    /// Writes the snapshot, and returns the event for the event loop. Calls `on_write` with the
+    /// size of each chunk written.
     ///
     /// # Errors
     /// Fails if the state is corrupt.
-    pub fn run(self, wrote: impl FnMut(u64)) -> Result<Event, Trouble> {
+    pub fn run(self, on_write: impl FnMut(u64)) -> Result<Event, Trouble> {
         let group = self.group;
-        let built = self.write(wrote);
+        let built = self.write(on_write);
         if let Err(error) = &built {
             warn!(%group, %error, "cannot build a snapshot");
             if let Some(error) = error.downcast_ref::<MachineError>().filter(|e| e.is_damage()) {
@@ -159,14 +159,14 @@ impl<V: StoreView, D: Disk> Building<V, D> {
         Ok(Event::SnapshotBuilt { group, built: built.ok() })
     }
 
-    fn write(self, mut wrote: impl FnMut(u64)) -> Result<SnapshotMeta, BoxError> {
+    fn write(self, mut on_write: impl FnMut(u64)) -> Result<SnapshotMeta, BoxError> {
         let Self { group, export, members: (membership_id, membership), files } = self;
         let id = export.applied();
         let mut writer = files.build(group, SnapshotHead { id, membership, membership_id })?;
         for chunk in export {
             let chunk = chunk?;
             writer.write(&chunk)?;
-            wrote(chunk.len() as u64);
+            on_write(chunk.len() as u64);
         }
         let meta = writer.finish()?;
         info!(%group, %id, bytes = meta.bytes, "snapshot built");
