@@ -369,20 +369,20 @@ impl Metrics {
     pub(crate) fn show_group(&self, status: &GroupStatus) {
         let label = GroupLabel { group: status.group.0 };
         let raft = &status.raft;
-        let show = |gauge: &PerGroup, value: u64| {
+        let set = |gauge: &PerGroup, value: u64| {
             gauge.get_or_create(&label).set(value.cast_signed());
         };
-        show(&self.term, raft.term.0);
-        show(&self.commit, raft.commit.0);
-        show(&self.applied, raft.applied.0);
-        show(&self.last_index, raft.last.index.0);
-        show(&self.first_index, raft.first.0);
-        show(&self.log_bytes, raft.log_bytes);
-        show(&self.cached_bytes, raft.cached_bytes);
-        show(&self.uncommitted_bytes, raft.uncommitted_bytes);
-        show(&self.pending_writes, status.pending_writes as u64);
-        show(&self.waiting_reads, status.waiting_reads as u64);
-        show(&self.held_writes, status.held_writes);
+        set(&self.term, raft.term.0);
+        set(&self.commit, raft.commit.0);
+        set(&self.applied, raft.applied.0);
+        set(&self.last_index, raft.last.index.0);
+        set(&self.first_index, raft.first.0);
+        set(&self.log_bytes, raft.log_bytes);
+        set(&self.cached_bytes, raft.cached_bytes);
+        set(&self.uncommitted_bytes, raft.uncommitted_bytes);
+        set(&self.pending_writes, status.pending_writes as u64);
+        set(&self.waiting_reads, status.waiting_reads as u64);
+        set(&self.held_writes, status.held_writes);
     }
 
     /// Records the total size of the groups' log caches.
@@ -391,8 +391,8 @@ impl Metrics {
         self.log_cached.store(cached, Ordering::Relaxed);
     }
 
-    /// Renders all metrics, appending `more` to the registered ones.
-    pub(crate) fn text(&self, more: &str) -> String {
+    /// Renders all metrics, appending `extra` to the registered ones.
+    pub(crate) fn text(&self, extra: &str) -> String {
         let mut text = String::new();
         let registry = self.registry.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         if encode(&mut text, &registry).is_err() {
@@ -400,7 +400,7 @@ impl Metrics {
         }
         // Process metrics use the conventional, unprefixed names.
         let (user, system) = cpu_seconds();
-        let own = format!(
+        let process = format!(
             "# HELP process_cpu_seconds CPU time of the process\n\
              # TYPE process_cpu_seconds counter\n\
              process_cpu_seconds_total {}\n\
@@ -414,7 +414,7 @@ impl Metrics {
         if let Some(body) = text.strip_suffix(end).map(str::len) {
             text.truncate(body);
         }
-        let _ = write!(text, "{more}{own}{end}");
+        let _ = write!(text, "{extra}{process}{end}");
         text
     }
 }

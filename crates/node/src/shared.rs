@@ -118,7 +118,7 @@ pub(crate) struct View {
 }
 
 impl Shared {
-    #[expect(clippy::too_many_arguments, reason = "called once, names at the call")]
+    #[expect(clippy::too_many_arguments, reason = "has a single caller")]
     pub(crate) fn new(
         id: NodeId,
         cluster: u64,
@@ -183,10 +183,10 @@ impl Shared {
 
     /// Records a local replica's key counts. `None` means that the replica was removed.
     pub(crate) fn set_keys(&self, group: GroupId, keys: Option<KeyCounts>) {
-        let mut all = self.view.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut by_group = self.view.keys.lock().unwrap_or_else(PoisonError::into_inner);
         match keys {
-            Some(keys) => all.insert(group, keys),
-            None => all.remove(&group),
+            Some(keys) => by_group.insert(group, keys),
+            None => by_group.remove(&group),
         };
     }
 
@@ -199,9 +199,9 @@ impl Shared {
     /// so the sum over all nodes is the store's total.
     pub(crate) fn keys(&self) -> KeyCounts {
         let routing = self.routing_table();
-        let counts =
+        let includes =
             |group: GroupId| !routing.is_sharded() || routing.leader(group) == Some(self.id);
-        self.sum_keys(counts)
+        self.sum_keys(includes)
     }
 
     /// Returns the live keys of the whole store.
@@ -211,11 +211,11 @@ impl Shared {
         remote.map_or(local, |remote| local.and(remote))
     }
 
-    fn sum_keys(&self, counts: impl Fn(GroupId) -> bool) -> KeyCounts {
-        let all = self.view.keys.lock().unwrap_or_else(PoisonError::into_inner);
-        let counted = all.iter().filter(|(group, _)| counts(**group)).map(|(_, keys)| *keys);
-        let none = KeyCounts { expiring: Some(Expiring::default()), ..KeyCounts::default() };
-        counted.fold(none, KeyCounts::and)
+    fn sum_keys(&self, includes: impl Fn(GroupId) -> bool) -> KeyCounts {
+        let by_group = self.view.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let counted = by_group.iter().filter(|(group, _)| includes(**group)).map(|(_, keys)| *keys);
+        let zero = KeyCounts { expiring: Some(Expiring::default()), ..KeyCounts::default() };
+        counted.fold(zero, KeyCounts::and)
     }
 
     /// Returns the live keys of each local replica.
@@ -251,16 +251,16 @@ impl Shared {
     pub(crate) fn count_applied(
         &self,
         group: GroupId,
-        gone: (u64, u64),
+        removed: (u64, u64),
         (before, lookups): (LookupCounts, LookupCounts),
     ) {
-        if gone == (0, 0) && before == lookups {
+        if removed == (0, 0) && before == lookups {
             return;
         }
         let routing = self.routing_table();
         let leads = routing.leader(group) == Some(self.id);
         if leads || !routing.is_sharded() {
-            self.metrics.statistics.count_gone(gone);
+            self.metrics.statistics.count_gone(removed);
         }
         if leads {
             self.metrics.statistics.count_lookups(before, lookups);
@@ -271,9 +271,9 @@ impl Shared {
     pub(crate) fn set_routing_table(&self, routing: Arc<RoutingTable>) {
         let (epoch, unserved, is_sharded) =
             (routing.epoch(), routing.unserved(), routing.is_sharded());
-        let mut shown = self.routing.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::replace(&mut *shown, routing);
-        drop(shown);
+        let mut current = self.routing.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = std::mem::replace(&mut *current, routing);
+        drop(current);
         if before.epoch() != epoch {
             self.moving.tell(Wakeup::Epoch);
         }
@@ -311,7 +311,8 @@ impl Shared {
         known.await.map_err(|_| Failure::Unavailable)
     }
 
-    /// Executes a linearizable read for the node itself. Returns `None` if the node is shutting down.
+    /// Executes a linearizable read for the node itself. Returns `None` if the node is shutting
+    /// down.
     pub(crate) async fn read(&self, to: Target, read: Read) -> Option<Answer> {
         let (sender, receiver) = oneshot::channel();
         let caller = Caller { connection: 0, ticket: self.registry.call(sender) };

@@ -37,7 +37,7 @@ use crate::grpc::service::KvService;
 use crate::input::Input;
 use crate::metrics::Metrics;
 use crate::observe::event_log::report_peer_events;
-use crate::observe::startup_timing::{Replicas as Begun, StartClock};
+use crate::observe::startup_timing::{Replicas, StartClock};
 use crate::observe::{certificates, http};
 use crate::pipeline::apply::{self, ApplyStage, Work};
 use crate::pipeline::engine::open_engine;
@@ -65,8 +65,8 @@ pub async fn run(
     listening: impl FnOnce(&Addresses),
     stop: impl Future<Output = ()>,
 ) -> Result<(), StartError> {
-    if let Some(refusal) = settings.refusal() {
-        return Err(StartError::Settings(refusal));
+    if let Some(error) = settings.refusal() {
+        return Err(StartError::Settings(error));
     }
     let mut clock = StartClock::begin();
     let budgets = Budgets::of(settings.memory_bytes);
@@ -158,9 +158,9 @@ impl Node {
             ..raft
         };
         let meter = engine.meter();
-        let mut begun = Begun::default();
+        let mut replay = Replicas::default();
         let snapshots = SnapshotFiles::open(RealDisk, &directory.snapshot_path())?;
-        let (mut whole, mut lost, mut differing) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut intact, mut lost, mut diverged) = (Vec::new(), Vec::new(), Vec::new());
         let mut opener = Opener {
             engine: &mut engine,
             log: &mut log,
@@ -173,29 +173,29 @@ impl Node {
                 Found::Whole(replica) => {
                     let opened = &replica.opened;
                     let last = opened.recovered.last().index;
-                    begun.last.insert(group, last);
-                    begun.entries += last.0.saturating_sub(opened.applied.index.0);
-                    whole.push(*replica);
+                    replay.last.insert(group, last);
+                    replay.entries += last.0.saturating_sub(opened.applied.index.0);
+                    intact.push(*replica);
                 }
                 Found::Lost(replica) => lost.push(replica),
-                Found::Differs => differing.push(group),
+                Found::Differs => diverged.push(group),
             }
         }
         clock.done("replicas");
-        let founding = notes::founding_configuration(&directory);
+        let initial_configuration = notes::founding_configuration(&directory);
         let key_events = notify_setting::initial(&directory, settings.notify_keyspace_events);
         let directory = Arc::new(Mutex::new(directory));
         let transfers = Transfers::new(snapshots.clone());
         let mut stage = Stage::new(engine, transfers, Arc::clone(&directory), raft, seed);
         let mut opened = Vec::new();
-        for replica in whole {
+        for replica in intact {
             stage.add(replica.opened.group, replica.machine, replica.members);
             opened.push(replica.opened);
         }
         let controller = stage.machines().get(CONTROLLER);
         let configuration = controller
             .and_then(|machine| kontiki_apply::configuration(CONTROLLER, machine))
-            .or(founding);
+            .or(initial_configuration);
         let (events, inputs) = inbox();
         stage.forget_outgrown()?;
         let metrics = Arc::new(Metrics::new());
@@ -256,15 +256,15 @@ impl Node {
             directory.lock().unwrap_or_else(PoisonError::into_inner).removed().collect();
         let stage_mailbox = mailbox();
         let to_stage = stage_mailbox.0.clone();
-        let told = move |group| to_stage.send(Work::Finished { group });
+        let on_done = move |group| to_stage.send(Work::Finished { group });
         let stage = ApplyStage {
             stage,
             node: Arc::clone(&node),
             log: log_sender.clone(),
             persist: persist_sender,
-            installer: JobThread::start(told.clone(), events.clone())
+            installer: JobThread::start(on_done.clone(), events.clone())
                 .map_err(StartError::Listener)?,
-            long_writes: JobThread::start(told, events.clone()).map_err(StartError::Listener)?,
+            long_writes: JobThread::start(on_done, events.clone()).map_err(StartError::Listener)?,
             lent: BTreeMap::new(),
             returned: Arc::default(),
             long_reads: LongReads::start(&node).map_err(StartError::Listener)?,
@@ -301,10 +301,10 @@ impl Node {
             core.set_configuration(configuration);
         }
         lost.iter().for_each(|lost| core.withhold(lost.group));
-        differing.into_iter().for_each(|group| core.withhold(group));
-        for one in opened {
-            let group = one.group;
-            core.open(one).map_err(|source| StartError::Replica { group, source })?;
+        diverged.into_iter().for_each(|group| core.withhold(group));
+        for replica in opened {
+            let group = replica.group;
+            core.open(replica).map_err(|source| StartError::Replica { group, source })?;
         }
         // Clients may connect before the event loop's first iteration.
         node.set_routing_table(Arc::new(core.atlas()));
@@ -319,7 +319,7 @@ impl Node {
         );
         let event_loop = event_loop.with_governor(Governor::new(settings.memory_bytes, meter));
         let event_loop = event_loop.with_snapshot_rate(settings.snapshot_rate);
-        let event_loop = event_loop.with_start(clock.runs(&node.metrics.start, begun));
+        let event_loop = event_loop.with_start(clock.runs(&node.metrics.start, replay));
         let (changes, configured) =
             (event_loop.event_setting.subscribe(), settings.notify_keyspace_events);
         tokio::spawn(notify_setting::persist(changes, configured, Arc::clone(&directory)));
@@ -363,8 +363,8 @@ impl Node {
         ));
         let http = http::serve(listeners.http, http_max, Arc::clone(&node), stop_receiver.clone());
         let http = tokio::spawn(http);
-        let moving = tokio::spawn(migration::run(Arc::clone(&node), stop_receiver.clone()));
-        let placing = tokio::spawn(placement::run(
+        let migrator = tokio::spawn(migration::run(Arc::clone(&node), stop_receiver.clone()));
+        let reconciler = tokio::spawn(placement::run(
             Arc::clone(&node),
             Arc::clone(&directory),
             stop_receiver.clone(),
@@ -392,15 +392,15 @@ impl Node {
         };
         let mut ended = ended;
         // Wait for a reason to stop, and drain gracefully unless the event loop has exited.
-        let mut why = tokio::select! {
+        let mut shutdown = tokio::select! {
             () = stop => ShutdownReason::Told,
             () = node.dismissed.notified() => ShutdownReason::Dismissed,
             ended = &mut ended => ShutdownReason::ended(ended),
         };
-        if !matches!(why, ShutdownReason::Ended(_)) {
+        if !matches!(shutdown, ShutdownReason::Ended(_)) {
             tokio::select! {
                 () = drain(&node, &stop_sender) => {}
-                ended = &mut ended => why = ShutdownReason::ended(ended),
+                ended = &mut ended => shutdown = ShutdownReason::ended(ended),
             }
         }
         // Disconnect clients before stopping the loop, so that none observes the shutdown's
@@ -409,7 +409,7 @@ impl Node {
         node.registry.kill_all();
         node.events.send(Input::Stop);
         peers.shutdown();
-        let (_, _, _, _) = tokio::join!(http, moving, placing, fetching);
+        let (_, _, _, _) = tokio::join!(http, migrator, reconciler, fetching);
         for serving in redis_ports.into_iter().flatten() {
             let _ = serving.await;
         }
@@ -419,7 +419,7 @@ impl Node {
         }
         let mut directory = directory.lock().unwrap_or_else(PoisonError::into_inner);
         // Record corruption or divergence in the directory, for the next startup to handle.
-        let noted = match &why {
+        let recorded = match &shutdown {
             ShutdownReason::Ended(Err(StartError::Damaged { group, reason })) => {
                 notes::set_damage(&mut directory, *group, reason)
             }
@@ -428,10 +428,10 @@ impl Node {
             }
             _ => Ok(()),
         };
-        if let Err(error) = noted {
+        if let Err(error) = recorded {
             warn!(%error, "cannot record a state's corruption or divergence in the data directory");
         }
-        match why {
+        match shutdown {
             ShutdownReason::Told => Ok(()),
             ShutdownReason::Dismissed => Err(StartError::Dismissed(node.id)),
             ShutdownReason::Ended(result) => result,
@@ -504,19 +504,19 @@ fn start_loop(event_loop: EventLoop, ended: oneshot::Sender<Ended>) -> Result<()
         tokio::spawn(run);
         return Ok(());
     }
-    let own = tokio::runtime::Builder::new_current_thread()
+    let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
         .map_err(StartError::Listener)?;
-    spawn("events", move || own.block_on(run))
+    spawn("events", move || runtime.block_on(run))
 }
 
 /// Returns the log cache size per group: the setting, capped at an equal share of the budget.
 fn log_cache(settings: &Settings, budgets: &Budgets, groups: usize) -> u64 {
     const BYTES_MIN: u64 = 64 << 10;
     let bytes = settings.raft.log_cache_bytes;
-    let part = budgets.log_cache / groups.max(1) as u64;
-    bytes.min(part).max(BYTES_MIN.min(bytes))
+    let share = budgets.log_cache / groups.max(1) as u64;
+    bytes.min(share).max(BYTES_MIN.min(bytes))
 }
 
 /// Returns the known peers with their last known addresses, overridden by the settings.
@@ -525,18 +525,18 @@ fn known_peers(
     directory: &Arc<Mutex<Directory<RealDisk>>>,
     me: &NodeInfo,
 ) -> Result<BTreeMap<NodeId, NodeInfo>, StartError> {
-    let (founders, founders_level): (Vec<Member>, ClusterVersion) = {
+    let (initial_members, bootstrap_version): (Vec<Member>, ClusterVersion) = {
         let directory = directory.lock().unwrap_or_else(PoisonError::into_inner);
-        let founders = directory.initials().flat_map(|(_, members)| members).copied();
-        (founders.collect(), notes::founders_level(&directory))
+        let initial_members = directory.initials().flat_map(|(_, members)| members).copied();
+        (initial_members.collect(), notes::founders_level(&directory))
     };
     let mut known: BTreeMap<_, _> =
         peers_file::read(&settings.dir)?.into_iter().map(|peer| (peer.id, peer)).collect();
-    for Member { node: id, incarnation, .. } in founders {
-        let founder = || NodeInfo { id, incarnation, ..NodeInfo::default() };
-        let peer = known.entry(id).or_insert_with(founder);
+    for Member { node: id, incarnation, .. } in initial_members {
+        let initial_peer = || NodeInfo { id, incarnation, ..NodeInfo::default() };
+        let peer = known.entry(id).or_insert_with(initial_peer);
         if peer.incarnation == incarnation {
-            peer.level = peer.level.max(founders_level);
+            peer.level = peer.level.max(bootstrap_version);
             peer.level_max = peer.level;
         }
     }

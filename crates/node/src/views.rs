@@ -112,51 +112,51 @@ impl Views {
         self.lock().len() < VIEWS_MAX
     }
 
-    /// Registers a view under `number`. Returns false if too many are open.
-    pub(crate) fn enter(self: &Arc<Self>, number: u64, keys: Box<dyn Keys>) -> bool {
-        let mut all = self.lock();
-        if all.len() >= VIEWS_MAX {
+    /// Registers a view under `id`. Returns false if too many are open.
+    pub(crate) fn enter(self: &Arc<Self>, id: u64, keys: Box<dyn Keys>) -> bool {
+        let mut views = self.lock();
+        if views.len() >= VIEWS_MAX {
             return false;
         }
         let now = clock::now();
-        all.insert(number, OpenView { keys: keys.into(), opened: now, used: now });
-        tokio::spawn(drop_when_unused(Arc::downgrade(self), number));
+        views.insert(id, OpenView { keys: keys.into(), opened: now, used: now });
+        tokio::spawn(drop_when_unused(Arc::downgrade(self), id));
         true
     }
 
     /// Returns a view, and resets its idle timer.
-    pub(crate) fn get(&self, number: u64) -> Option<Arc<dyn Keys>> {
-        let mut all = self.lock();
-        let held = all.get_mut(&number)?;
-        held.used = clock::now();
-        Some(Arc::clone(&held.keys))
+    pub(crate) fn get(&self, id: u64) -> Option<Arc<dyn Keys>> {
+        let mut views = self.lock();
+        let view = views.get_mut(&id)?;
+        view.used = clock::now();
+        Some(Arc::clone(&view.keys))
     }
 
-    pub(crate) fn close(&self, number: u64) {
-        let closed = self.lock().remove(&number);
+    pub(crate) fn close(&self, id: u64) {
+        let closed = self.lock().remove(&id);
         // Drop the view outside the lock.
         drop(closed);
     }
 
     /// Returns the time until the view expires, or `None` if it is closed.
-    fn left(&self, number: u64) -> Option<Duration> {
+    fn left(&self, id: u64) -> Option<Duration> {
         let now = clock::now();
-        let all = self.lock();
-        let held = all.get(&number)?;
-        let idle = IDLE.saturating_sub(now.since(held.used));
-        Some(idle.min(LIFE_MAX.saturating_sub(now.since(held.opened))))
+        let views = self.lock();
+        let view = views.get(&id)?;
+        let idle = IDLE.saturating_sub(now.since(view.used));
+        Some(idle.min(LIFE_MAX.saturating_sub(now.since(view.opened))))
     }
 }
 
-async fn drop_when_unused(views: Weak<Views>, number: u64) {
+async fn drop_when_unused(views: Weak<Views>, id: u64) {
     loop {
-        let Some(left) = views.upgrade().and_then(|views| views.left(number)) else { return };
-        if left.is_zero() {
+        let Some(remaining) = views.upgrade().and_then(|views| views.left(id)) else { return };
+        if remaining.is_zero() {
             if let Some(views) = views.upgrade() {
-                views.close(number);
+                views.close(id);
             }
             return;
         }
-        tokio::time::sleep(left).await;
+        tokio::time::sleep(remaining).await;
     }
 }

@@ -75,27 +75,27 @@ impl FlowControl {
         }
     }
 
-    /// Resizes the write pool, given that `bytes` of writes started at `began` and completed at
+    /// Resizes the write pool, given that `bytes` of writes started at `start` and completed at
     /// `now`.
-    fn took(&self, bytes: usize, began: Instant, now: Instant) {
-        let mut pace = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
-        let (took, before) = (now.since(began), pace.limit);
-        if took > SLOW && began >= pace.slowed {
-            (pace.limit, pace.slowed) = ((before / 2).max(WRITES_BYTES_MIN), now);
-        } else if took < SLOW / 2 {
-            pace.limit = before.saturating_add(bytes);
+    fn took(&self, bytes: usize, start: Instant, now: Instant) {
+        let mut size = self.pace.lock().unwrap_or_else(PoisonError::into_inner);
+        let (latency, before) = (now.since(start), size.limit);
+        if latency > SLOW && start >= size.slowed {
+            (size.limit, size.slowed) = ((before / 2).max(WRITES_BYTES_MIN), now);
+        } else if latency < SLOW / 2 {
+            size.limit = before.saturating_add(bytes);
         }
-        pace.limit = pace.limit.min(self.writes_max);
-        if pace.limit != before {
-            self.writes.set_limit(pace.limit);
+        size.limit = size.limit.min(self.writes_max);
+        if size.limit != before {
+            self.writes.set_limit(size.limit);
         }
     }
 
     /// Returns the unread reply bytes at which a connection without a large-output permit stops
     /// being read.
     pub(crate) fn output_pause(&self) -> usize {
-        let is_much = self.unread.load(Ordering::Relaxed) > self.unread_max;
-        let pause = if is_much { OUTPUT_PAUSE_BYTES_MIN } else { OUTPUT_PAUSE_BYTES };
+        let is_high = self.unread.load(Ordering::Relaxed) > self.unread_max;
+        let pause = if is_high { OUTPUT_PAUSE_BYTES_MIN } else { OUTPUT_PAUSE_BYTES };
         pause.min(self.output_max)
     }
 
@@ -120,8 +120,7 @@ impl FlowControl {
 pub(crate) struct Writes {
     /// The writes, in ascending ticket order.
     all: VecDeque<InFlightWrite>,
-    /// The bytes submitted to the event loop. `waiting` counts the bytes that still need a
-    /// reservation.
+    /// The bytes submitted to the event loop. `pending_bytes` still need a reservation.
     begun: usize,
     waiting: usize,
     /// The earliest start time of the writes completed since the last [`Writes::ended`].
@@ -148,21 +147,21 @@ impl Writes {
             let Ask::Write(write) = &request.ask else { continue };
             let bytes = write.proposal.len();
             let ticket = request.ticket;
-            let at = match self.all.back() {
+            let index = match self.all.back() {
                 Some(last) if last.ticket >= ticket => {
                     self.all.partition_point(|write| write.ticket < ticket)
                 }
                 _ => self.all.len(),
             };
-            self.all.insert(at, InFlightWrite { ticket, bytes, began: None });
+            self.all.insert(index, InFlightWrite { ticket, bytes, began: None });
             self.waiting += bytes;
         }
     }
 
     /// Completes a request. If it was a write, frees its bytes.
     pub(crate) fn end(&mut self, ticket: u64) {
-        if let Ok(at) = self.all.binary_search_by_key(&ticket, |write| write.ticket) {
-            let write = &mut self.all[at];
+        if let Ok(index) = self.all.binary_search_by_key(&ticket, |write| write.ticket) {
+            let write = &mut self.all[index];
             self.begun -= std::mem::take(&mut write.bytes);
             self.began = self.began.into_iter().chain(write.began).min();
         }
@@ -175,10 +174,10 @@ impl Writes {
     /// the pool.
     pub(crate) fn ended(&mut self, flow: &FlowControl, now: Instant) {
         let (before, after) = (self.room.amount(), beyond_free(self.begun));
-        let began = self.began.take();
+        let start = self.began.take();
         if before > after {
-            if let Some(began) = began {
-                flow.took(before - after, began, now);
+            if let Some(start) = start {
+                flow.took(before - after, start, now);
             }
             self.room.shrink(after);
         }
@@ -187,10 +186,10 @@ impl Writes {
     /// Tries to reserve pool space for the pending writes, and marks them as submitted on success.
     /// Otherwise returns false, and the caller awaits [`Reservation::granted`].
     pub(crate) fn begin(&mut self, flow: &FlowControl, now: Instant) -> bool {
-        let wanted = beyond_free(self.begun + self.waiting);
+        let needed = beyond_free(self.begun + self.waiting);
         let held = self.room.amount();
-        if wanted > held
-            && (self.room.is_waited_for() || !self.room.take(&flow.writes, wanted - held))
+        if needed > held
+            && (self.room.is_waited_for() || !self.room.take(&flow.writes, needed - held))
         {
             return false;
         }
@@ -220,54 +219,54 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_writes_wait_for_each_other_and_small_ones_for_nothing() {
+    async fn large_writes_queue_and_small_writes_bypass() {
         let flow = FlowControl::new(1 << 20, 1 << 20, 1 << 20);
         let now = Instant(1_000_000);
-        let (mut one, mut other) = (Writes::default(), Writes::default());
+        let (mut first, mut second) = (Writes::default(), Writes::default());
         for ticket in 0..3 {
-            one.add(&[write(ticket, 500 << 10)]);
+            first.add(&[write(ticket, 500 << 10)]);
         }
         // A write larger than the pool gets the whole pool.
-        assert!(one.begin(&flow, now));
-        other.add(&[write(0, 10 << 10)]);
-        assert!(other.begin(&flow, now), "a small write has room of its own");
-        other.add(&[write(1, 500 << 10)]);
-        assert!(!other.begin(&flow, now));
+        assert!(first.begin(&flow, now));
+        second.add(&[write(0, 10 << 10)]);
+        assert!(second.begin(&flow, now), "a small write bypasses the pool");
+        second.add(&[write(1, 500 << 10)]);
+        assert!(!second.begin(&flow, now));
         for ticket in [1, 0, 2] {
-            one.end(ticket);
+            first.end(ticket);
         }
-        one.ended(&flow, now);
-        one.add(&[write(3, 900 << 10)]);
-        assert!(!one.begin(&flow, now), "the other one waits already");
-        other.room.granted().await;
-        assert!(other.begin(&flow, now));
-        other.end(0);
-        other.end(1);
-        other.ended(&flow, now);
-        one.room.granted().await;
-        assert!(one.begin(&flow, now));
+        first.ended(&flow, now);
+        first.add(&[write(3, 900 << 10)]);
+        assert!(!first.begin(&flow, now), "the second connection is queued ahead");
+        second.room.granted().await;
+        assert!(second.begin(&flow, now));
+        second.end(0);
+        second.end(1);
+        second.ended(&flow, now);
+        first.room.granted().await;
+        assert!(first.begin(&flow, now));
     }
 
     #[test]
-    fn the_pool_of_writes_is_as_large_as_they_are_fast() {
+    fn write_pool_adapts_to_latency() {
         let flow = FlowControl::new(8 << 20, 1 << 20, 1 << 20);
         let limit = || flow.pace.lock().expect("no panic").limit;
         let at = |millis: u64| Instant(millis * 1000);
-        for turn in 0..100 {
-            flow.took(limit(), at(turn), at(turn + 10));
+        for step in 0..100 {
+            flow.took(limit(), at(step), at(step + 10));
         }
         assert_eq!(limit(), 8 << 20);
         flow.took(1 << 20, at(1000), at(1500));
         flow.took(1 << 20, at(1100), at(1600));
-        assert_eq!(limit(), 4 << 20, "what began before says nothing new");
-        for turn in 2..20 {
-            flow.took(1 << 20, at(turn * 1000), at(turn * 1000 + 900));
+        assert_eq!(limit(), 4 << 20, "writes started before a decrease are ignored");
+        for step in 2..20 {
+            flow.took(1 << 20, at(step * 1000), at(step * 1000 + 900));
         }
         assert_eq!(limit(), WRITES_BYTES_MIN);
     }
 
     #[test]
-    fn much_that_is_unread_leaves_each_connection_less() {
+    fn high_unread_total_lowers_allowance() {
         let flow = FlowControl::new(1 << 20, 8 << 20, 16 << 20);
         assert_eq!(flow.output_pause(), OUTPUT_PAUSE_BYTES);
         flow.unread_changed(0, 5 << 20);

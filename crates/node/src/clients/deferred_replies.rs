@@ -1,8 +1,9 @@
 //! Backpressure for large replies in a pipeline.
 //!
-//! The size of a reply is unknown until its request has been executed, perhaps on another node, and a pipeline on
-//! a large value yields gigabytes. So a large reply that does not fit is discarded, and its request is retried once
-//! the client has caught up. To the connection, that is only a late answer:
+//! The size of a reply is unknown until its request has been executed, perhaps on another node, and
+//! a pipeline on a large value yields gigabytes. So a large reply that does not fit is discarded,
+//! and its request is retried once the client has caught up. To the connection, that is only a late
+//! answer:
 //!
 //! - A read is executed again. The connection's later writes still wait for it.
 //! - A write is retried under the same sequence number, and its completion record supplies the reply. The
@@ -45,17 +46,19 @@ impl DeferredReplies {
         }
     }
 
-    /// Returns whether a reply of `bytes` may go to the connection, which has `room` bytes left.
-    pub(crate) fn admits(&self, ticket: u64, bytes: usize, room: usize) -> bool {
+    /// Returns whether a reply of `bytes` may go to the connection, which has `free_bytes` bytes
+    /// left.
+    pub(crate) fn admits(&self, ticket: u64, bytes: usize, free_bytes: usize) -> bool {
         // Replies leave in order, so one behind a deferred reply would only wait in memory.
         let is_behind = |first: Option<&u64>| first.is_some_and(|&first| first < ticket);
         bytes < DEFERRED_BYTES_MIN
-            || bytes <= room
+            || bytes <= free_bytes
                 && !is_behind(self.waiting.keys().next())
                 && !is_behind(self.fetching.first())
     }
 
-    /// Schedules a retry for a discarded reply of `bytes`. Returns `false` if the request is unknown.
+    /// Schedules a retry for a discarded reply of `bytes`. Returns `false` if the request is
+    /// unknown.
     pub(crate) fn defer(&mut self, ticket: u64, bytes: usize) -> bool {
         let is_known = self.requests.contains_key(&ticket);
         if is_known {
@@ -71,15 +74,15 @@ impl DeferredReplies {
         self.fetching.remove(&ticket);
     }
 
-    /// Returns the next requests to retry, whose replies fit into `room` bytes.
-    pub(crate) fn fetch(&mut self, room: usize) -> Vec<Request> {
+    /// Returns the next requests to retry, whose replies fit into `free_bytes` bytes.
+    pub(crate) fn fetch(&mut self, free_bytes: usize) -> Vec<Request> {
         let (mut retries, mut total) = (Vec::new(), 0);
         if !self.fetching.is_empty() {
             return retries;
         }
         while let Some(first) = self.waiting.first_entry() {
             total += first.get();
-            if total > room || total > FETCH_BYTES && !retries.is_empty() {
+            if total > free_bytes || total > FETCH_BYTES && !retries.is_empty() {
                 break;
             }
             let (ticket, _) = first.remove_entry();
@@ -116,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn large_replies_behind_a_deferred_one_are_deferred_too() {
+    fn deferral_preserves_reply_order() {
         let mut deferred = tracking(3);
         assert!(deferred.admits(1, MIB, MIB) && !deferred.admits(2, MIB, MIB - 1));
         assert!(deferred.defer(2, MIB) && !deferred.defer(9, MIB));
@@ -125,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_fetched_in_order_as_room_allows() {
+    fn fetches_in_order_within_free_space() {
         let mut deferred = tracking(3);
         for (ticket, mib) in [(3, 20), (1, 4), (2, 4)] {
             deferred.defer(ticket, mib * MIB);

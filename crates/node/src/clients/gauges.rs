@@ -54,13 +54,13 @@ fn get(gauge: &AtomicUsize) -> usize {
 
 impl Gauges {
     /// Publishes the connection's state between two events. `unread` is the reply bytes not yet
-    /// written, and `reads` is whether the connection accepts more input.
+    /// written, and `is_reading` is whether the connection accepts more input.
     pub(crate) fn show(
         &self,
         connection: &mut Connection,
         input: &BytesMut,
         unread: usize,
-        reads: bool,
+        is_reading: bool,
     ) {
         let command = connection.last_command().map_or(0, |command| command.place() + 1);
         set(&self.command, command);
@@ -72,7 +72,7 @@ impl Gauges {
         let older = unread.saturating_sub(output.len());
         set(&self.output, unread);
         set(&self.output_room, older + output.capacity());
-        self.is_read.store(reads, Ordering::Relaxed);
+        self.is_read.store(is_reading, Ordering::Relaxed);
         self.is_blocked.store(connection.is_blocked(), Ordering::Relaxed);
         self.is_paused.store(connection.is_paused(), Ordering::Relaxed);
     }
@@ -98,8 +98,8 @@ impl Gauges {
 
     /// Publishes the connection's state as of its current command.
     pub(crate) fn describe(&self, description: &Description) {
-        let mut all = CommandId::all();
-        if let Some((id, _)) = all.find(|(_, entry)| entry.name == description.last_command) {
+        let mut commands = CommandId::all();
+        if let Some((id, _)) = commands.find(|(_, entry)| entry.name == description.last_command) {
             set(&self.command, id.place() + 1);
         }
         self.show_transaction(description);
@@ -138,7 +138,7 @@ impl Gauges {
         waiting: (usize, usize),
     ) -> String {
         let queued = self.queued.load(Ordering::Relaxed);
-        let marks = [
+        let flag_bits = [
             (description.is_monitor, 'O'),
             (self.kind() == "pubsub", 'P'),
             (queued >= 0, 'x'),
@@ -149,16 +149,18 @@ impl Gauges {
             (description.is_kept, 'e'),
         ];
         let [channels, patterns, shards] = self.subscriptions.each_ref().map(get);
-        let mut flags: String = marks.iter().filter(|(is, _)| *is).map(|(_, mark)| mark).collect();
+        let mut flags: String =
+            flag_bits.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect();
         if flags.is_empty() {
             flags.push('N');
         }
         let output = get(&self.output);
         let is_read = self.is_read.load(Ordering::Relaxed);
         let events = [(is_read, 'r'), (output > 0, 'w')];
-        let events: String = events.iter().filter(|(is, _)| *is).map(|(_, mark)| mark).collect();
-        let place = get(&self.command).checked_sub(1);
-        let command = place.and_then(|place| CommandId::all().nth(place));
+        let events: String =
+            events.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).collect();
+        let index = get(&self.command).checked_sub(1);
+        let command = index.and_then(|index| CommandId::all().nth(index));
         format!(
             "fd={} name={} age={age} idle={} flags={flags} db={} sub={channels} psub={patterns} \
              ssub={shards} multi={queued} \

@@ -37,12 +37,12 @@ impl Monitors {
     }
 
     /// Turns monitoring on or off for a connection.
-    pub(crate) fn set(&self, id: u64, sees: bool) {
-        if !sees && !self.are_any() {
+    pub(crate) fn set(&self, id: u64, enabled: bool) {
+        if !enabled && !self.are_any() {
             return;
         }
         let mut connections = self.lock();
-        match sees {
+        match enabled {
             true => connections.insert(id),
             false => connections.remove(&id),
         };
@@ -52,11 +52,11 @@ impl Monitors {
     /// Returns whether to renew the subscription to script commands now, and schedules the next
     /// renewal if so.
     pub(crate) fn must_ask(&self, now: Instant) -> bool {
-        let is_time = self.renew_at.load(Ordering::Relaxed) <= now.0;
-        if is_time {
+        let is_due = self.renew_at.load(Ordering::Relaxed) <= now.0;
+        if is_due {
             self.renew_at.store((now + RENEW_INTERVAL).0, Ordering::Relaxed);
         }
-        is_time
+        is_due
     }
 
     /// Records a subscription from a peer.
@@ -70,20 +70,20 @@ impl Monitors {
     }
 
     /// Formats a monitor line from the command's origin, database and quoted arguments, and passes
-    /// it to `tell` with the ids of the monitors.
+    /// it to `send` with the ids of the monitors.
     pub(crate) fn show(
         &self,
         (from, database): (&str, u8),
-        words: &[u8],
-        tell: impl FnOnce(&BTreeSet<u64>, &[u8]),
+        args: &[u8],
+        send: impl FnOnce(&BTreeSet<u64>, &[u8]),
     ) {
         let at = clock::wall_clock();
-        let mut line = Vec::with_capacity(words.len() + 64);
+        let mut line = Vec::with_capacity(args.len() + 64);
         // Writing to memory cannot fail.
         let _ = write!(line, "+{}.{:06} [{database} {from}]", at.as_secs(), at.subsec_micros());
-        line.extend_from_slice(words);
+        line.extend_from_slice(args);
         line.extend_from_slice(b"\r\n");
-        tell(&self.lock(), &line);
+        send(&self.lock(), &line);
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<u64>> {

@@ -85,8 +85,8 @@ impl OutboxState {
 }
 
 impl Outbox {
-    /// Creates an empty outbox. `full` is the node-wide count of full outboxes.
-    pub(crate) fn new(full: Arc<AtomicUsize>) -> Self {
+    /// Creates an empty outbox. `full_count` is the node-wide count of full outboxes.
+    pub(crate) fn new(full_count: Arc<AtomicUsize>) -> Self {
         let state = OutboxState {
             answers: Vec::new(),
             heard: Vec::new(),
@@ -103,7 +103,12 @@ impl Outbox {
             put_off: BTreeMap::new(),
             is_full: false,
         };
-        Self { state: Mutex::new(state), arrived: Notify::new(), full, gauges: Gauges::default() }
+        Self {
+            state: Mutex::new(state),
+            arrived: Notify::new(),
+            full: full_count,
+            gauges: Gauges::default(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, OutboxState> {
@@ -145,22 +150,22 @@ impl Outbox {
             state.bytes += bytes;
             Delivery::Answer(answer)
         };
-        let first = state.answers.is_empty();
+        let was_empty = state.answers.is_empty();
         state.answers.push((ticket, delivery));
-        if first {
+        if was_empty {
             state.since = Some(clock::now());
         }
         self.count(&mut state);
         drop(state);
-        if first {
+        if was_empty {
             self.arrived.notify_one();
         }
     }
 
     /// Queues a pub/sub message. Returns `false` if this exceeds the output limit, which closes the
     /// connection.
-    pub(crate) fn hear(&self, heard: Heard, limit: &OutputLimit) -> bool {
-        self.add(heard.bytes(), limit, |state| state.heard.push(heard))
+    pub(crate) fn hear(&self, message: Heard, limit: &OutputLimit) -> bool {
+        self.add(message.bytes(), limit, |state| state.heard.push(message))
     }
 
     /// Queues a `MONITOR` line. Returns the same as [`Outbox::hear`].
@@ -173,20 +178,20 @@ impl Outbox {
         if state.killed {
             return true;
         }
-        let first = state.heard_bytes == 0;
+        let was_empty = state.heard_bytes == 0;
         state.heard_bytes += bytes;
         add(&mut state);
         let unread = state.heard_bytes + state.unread;
         state.killed = limit.is_exceeded(unread, &mut state.beyond_since, clock::now());
-        let goes_on = !state.killed;
-        if !goes_on {
+        let is_open = !state.killed;
+        if !is_open {
             (state.heard, state.told) = (Vec::new(), Vec::new());
         }
         drop(state);
-        if first || !goes_on {
+        if was_empty || !is_open {
             self.arrived.notify_one();
         }
-        goes_on
+        is_open
     }
 
     /// Wakes the connection's task.
@@ -213,11 +218,11 @@ impl Outbox {
     pub(crate) fn take(
         &self,
         answers: &mut Vec<(u64, Delivery)>,
-        heard: &mut Vec<Heard>,
+        messages: &mut Vec<Heard>,
     ) -> Drained {
         let mut state = self.lock();
         answers.append(&mut state.answers);
-        heard.append(&mut state.heard);
+        messages.append(&mut state.heard);
         // These messages count as unread until the connection's task reports a new number.
         state.unread += std::mem::take(&mut state.heard_bytes);
         state.bytes = 0;
@@ -251,15 +256,15 @@ impl Outbox {
     pub(crate) fn make_room(&self, unread: usize, allowance: usize) -> Vec<Question> {
         let mut state = self.lock();
         (state.unread, state.allowance) = (unread, allowance);
-        let mut again = Vec::new();
+        let mut resumed = Vec::new();
         while state.has_room()
-            && again.len() < AGAIN_MAX
+            && resumed.len() < AGAIN_MAX
             && let Some((_, read)) = state.put_off.pop_first()
         {
-            again.push(read);
+            resumed.push(read);
         }
         self.count(&mut state);
-        again
+        resumed
     }
 }
 
@@ -291,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_is_too_large_is_discarded_and_the_others_stay() {
+    fn oversized_reply_is_discarded() {
         let (outbox, mut answers) = (Outbox::new(Arc::default()), Vec::new());
         outbox.put(1, bulk(600), 1000);
         outbox.put(2, bulk(2000), 1000);
@@ -305,19 +310,20 @@ mod tests {
     }
 
     #[test]
-    fn full_outboxes_are_counted_until_they_are_gone() {
-        let full = Arc::new(AtomicUsize::new(0));
-        let (one, other) = (Outbox::new(Arc::clone(&full)), Outbox::new(Arc::clone(&full)));
-        one.put(1, bulk(2 << 20), 8 << 20);
-        other.put(1, bulk(2 << 20), 8 << 20);
-        assert_eq!(full.load(Ordering::Relaxed), 2);
-        one.take(&mut Vec::new(), &mut Vec::new());
-        assert_eq!(full.load(Ordering::Relaxed), 1);
-        drop(other);
-        assert_eq!(full.load(Ordering::Relaxed), 0);
-        one.make_room(10, 10);
-        assert_eq!(full.load(Ordering::Relaxed), 1);
-        one.make_room(0, 10);
-        assert_eq!(full.load(Ordering::Relaxed), 0);
+    fn counts_full_outboxes() {
+        let full_count = Arc::new(AtomicUsize::new(0));
+        let (first, second) =
+            (Outbox::new(Arc::clone(&full_count)), Outbox::new(Arc::clone(&full_count)));
+        first.put(1, bulk(2 << 20), 8 << 20);
+        second.put(1, bulk(2 << 20), 8 << 20);
+        assert_eq!(full_count.load(Ordering::Relaxed), 2);
+        first.take(&mut Vec::new(), &mut Vec::new());
+        assert_eq!(full_count.load(Ordering::Relaxed), 1);
+        drop(second);
+        assert_eq!(full_count.load(Ordering::Relaxed), 0);
+        first.make_room(10, 10);
+        assert_eq!(full_count.load(Ordering::Relaxed), 1);
+        first.make_room(0, 10);
+        assert_eq!(full_count.load(Ordering::Relaxed), 0);
     }
 }

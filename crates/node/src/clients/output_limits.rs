@@ -34,11 +34,11 @@ impl OutputLimit {
         if self.soft == 0 || bytes < self.soft {
             *since = None;
         }
-        let is_beyond_soft = self.soft > 0 && bytes >= self.soft && {
-            let beyond = now.since(*since.get_or_insert(now));
-            beyond > Duration::from_secs(self.soft_seconds)
+        let exceeds_soft = self.soft > 0 && bytes >= self.soft && {
+            let elapsed = now.since(*since.get_or_insert(now));
+            elapsed > Duration::from_secs(self.soft_seconds)
         };
-        is_beyond_soft || self.hard > 0 && bytes >= self.hard
+        exceeds_soft || self.hard > 0 && bytes >= self.hard
     }
 }
 
@@ -78,16 +78,20 @@ impl OutputLimits {
         if !words.len().is_multiple_of(4) {
             return Err("Wrong number of arguments in buffer limit configuration.".to_owned());
         }
-        for four in words.chunks_exact(4) {
-            let kind = if four[0].eq_ignore_ascii_case("replica") { "slave" } else { four[0] };
-            let place = KINDS.iter().position(|known| known.eq_ignore_ascii_case(kind));
-            let place =
-                place.ok_or("Invalid client class specified in buffer limit configuration.")?;
+        for fields in words.chunks_exact(4) {
+            let class = if fields[0].eq_ignore_ascii_case("replica") { "slave" } else { fields[0] };
+            let index = KINDS.iter().position(|known| known.eq_ignore_ascii_case(class));
+            let index =
+                index.ok_or("Invalid client class specified in buffer limit configuration.")?;
             let limit = || {
-                let soft_seconds = four[3].parse().ok()?;
-                Some(OutputLimit { hard: memory(four[1])?, soft: memory(four[2])?, soft_seconds })
+                let soft_seconds = fields[3].parse().ok()?;
+                Some(OutputLimit {
+                    hard: memory(fields[1])?,
+                    soft: memory(fields[2])?,
+                    soft_seconds,
+                })
             };
-            self.0[place] = limit().ok_or(
+            self.0[index] = limit().ok_or(
                 "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
             )?;
         }
@@ -96,11 +100,11 @@ impl OutputLimits {
 }
 
 impl fmt::Display for OutputLimits {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, (kind, limit)) in KINDS.iter().zip(self.0).enumerate() {
-            let blank = if place > 0 { " " } else { "" };
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, (class, limit)) in KINDS.iter().zip(self.0).enumerate() {
+            let separator = if index > 0 { " " } else { "" };
             let OutputLimit { hard, soft, soft_seconds } = limit;
-            write!(out, "{blank}{kind} {hard} {soft} {soft_seconds}")?;
+            write!(f, "{separator}{class} {hard} {soft} {soft_seconds}")?;
         }
         Ok(())
     }
@@ -111,30 +115,37 @@ mod tests {
     use super::*;
 
     #[test]
-    fn limits_read_and_write_as_in_redis() {
+    fn parses_and_formats_like_redis() {
         let limits = OutputLimits::default();
         let text = "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60";
         assert_eq!(limits.to_string(), text);
-        let changed = limits.changed("PUBSUB 1gb 2k 3 replica 1 2 3").map(|one| one.to_string());
+        let changed =
+            limits.changed("PUBSUB 1gb 2k 3 replica 1 2 3").map(|updated| updated.to_string());
         assert_eq!(changed, Ok("normal 0 0 0 slave 1 2 3 pubsub 1073741824 2000 3".to_owned()));
-        for (text, why) in [
+        for (text, expected) in [
             ("pubsub 1 2", "Wrong number"),
             ("master 1 2 3", "Invalid client class"),
             ("pubsub x 2 3", "Error in hard"),
             ("pubsub 1 2 -3", "Error in hard"),
         ] {
-            assert!(limits.changed(text).is_err_and(|said| said.starts_with(why)), "{text}");
+            assert!(limits.changed(text).is_err_and(|error| error.starts_with(expected)), "{text}");
         }
     }
 
     #[test]
-    fn the_soft_limit_counts_after_its_time_and_the_hard_one_at_once() {
+    fn soft_limit_is_delayed_and_hard_limit_immediate() {
         let limit = OutputLimit { hard: 100, soft: 10, soft_seconds: 2 };
         let at = |seconds: u64| Instant(seconds * 1_000_000);
         let mut since = None;
-        let mut look = |bytes, seconds| limit.is_exceeded(bytes, &mut since, at(seconds));
-        assert!(!look(10, 1) && !look(10, 3) && !look(9, 4) && !look(10, 5) && !look(10, 7));
-        assert!(look(10, 8) && look(100, 0));
+        let mut is_exceeded = |bytes, seconds| limit.is_exceeded(bytes, &mut since, at(seconds));
+        assert!(
+            !is_exceeded(10, 1)
+                && !is_exceeded(10, 3)
+                && !is_exceeded(9, 4)
+                && !is_exceeded(10, 5)
+                && !is_exceeded(10, 7)
+        );
+        assert!(is_exceeded(10, 8) && is_exceeded(100, 0));
         assert!(!OutputLimit::default().is_exceeded(1 << 40, &mut None, at(0)));
     }
 }

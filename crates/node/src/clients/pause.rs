@@ -20,21 +20,21 @@ impl Pauses {
         if !self.are_any.load(Ordering::Acquire) {
             return None;
         }
-        self.change(|present| present)
+        self.change(|current| current)
     }
 
     /// Starts a pause or merges it into the active one. `None` ends the pause.
     pub(crate) fn set(&self, pause: Option<Pause>) {
-        self.change(|present| {
-            pause.map(|pause| present.map_or(pause, |present| present.and(pause)))
+        self.change(|current| {
+            pause.map(|pause| current.map_or(pause, |current| current.and(pause)))
         });
     }
 
     fn change(&self, change: impl FnOnce(Option<Pause>) -> Option<Pause>) -> Option<Pause> {
-        let mut present = self.present.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.present.lock().unwrap_or_else(PoisonError::into_inner);
         let now = clock::now();
-        *present = change(present.filter(|pause| pause.until > now));
-        self.are_any.store(present.is_some(), Ordering::Release);
-        *present
+        *current = change(current.filter(|pause| pause.until > now));
+        self.are_any.store(current.is_some(), Ordering::Release);
+        *current
     }
 }

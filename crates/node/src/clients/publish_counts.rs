@@ -52,13 +52,14 @@ impl PublishCounts {
         let kernel_boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").ok();
         let kernel_boot = kernel_boot.map(|id| id.trim().to_owned());
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        let before = parse(&text, boot.wrapping_sub(1), kernel_boot.as_deref());
+        let previous = parse(&text, boot.wrapping_sub(1), kernel_boot.as_deref());
         let file = File::create(path).ok();
         *self.lock() = Checkpoint { file, boot, kernel_boot, ..Checkpoint::default() };
-        before.unwrap_or_default()
+        previous.unwrap_or_default()
     }
 
-    /// Records that a client has published a message. Must be called before the client gets its reply.
+    /// Records that a client has published a message. Must be called before the client gets its
+    /// reply.
     pub(crate) fn count_publish(&self) {
         let mut checkpoint = self.lock();
         checkpoint.published += 1;
@@ -67,20 +68,20 @@ impl PublishCounts {
         }
     }
 
-    /// Writes `counts`, provided that the `numbered` messages they cover include every published
+    /// Writes `counts`, provided that the `sequenced` messages they cover include every published
     /// message.
-    pub(crate) fn save(&self, numbered: u64, counts: Counts) {
+    pub(crate) fn save(&self, sequenced: u64, counts: Counts) {
         let mut checkpoint = self.lock();
         if checkpoint.clean.as_ref() != Some(&counts)
             && let Some(scope) = checkpoint.kernel_boot.clone()
         {
-            checkpoint.save(numbered, counts, &scope, |_| Ok(()));
+            checkpoint.save(sequenced, counts, &scope, |_| Ok(()));
         }
     }
 
     /// Writes the final counts like [`PublishCounts::save`], and syncs them.
-    pub(crate) fn save_final(&self, numbered: u64, counts: Counts) {
-        self.lock().save(numbered, counts, SYNCED, File::sync_data);
+    pub(crate) fn save_final(&self, sequenced: u64, counts: Counts) {
+        self.lock().save(sequenced, counts, SYNCED, File::sync_data);
     }
 
     /// Returns whether a client has published anything in this boot.
@@ -96,19 +97,19 @@ impl PublishCounts {
 impl Checkpoint {
     fn save(
         &mut self,
-        numbered: u64,
+        sequenced: u64,
         counts: Counts,
         scope: &str,
-        then: fn(&File) -> io::Result<()>,
+        sync: fn(&File) -> io::Result<()>,
     ) {
-        if numbered != self.published {
+        if sequenced != self.published {
             return;
         }
         let pairs: String =
             counts.iter().map(|(peer, sent)| format!(" {}={sent}", peer.0)).collect();
         let line = format!("{CLEAN} {} {scope}{pairs}\n", self.boot);
         self.clean = Some(counts);
-        self.write(|file| file.write_all_at(line.as_bytes(), 0).and_then(|()| then(file)));
+        self.write(|file| file.write_all_at(line.as_bytes(), 0).and_then(|()| sync(file)));
     }
 
     fn write(&mut self, write: impl FnOnce(&File) -> io::Result<()>) {
@@ -154,13 +155,13 @@ mod tests {
     }
 
     #[test]
-    fn counts_reach_the_next_boot_only() {
+    fn counts_are_valid_only_for_next_boot() {
         assert_eq!(after(2, |checkpoint| checkpoint.save_final(1, counts())), counts());
         assert_eq!(after(3, |checkpoint| checkpoint.save_final(1, counts())), []);
     }
 
     #[test]
-    fn counts_that_lack_a_message_are_not_reported() {
+    fn incomplete_counts_are_ignored() {
         assert_eq!(after(2, |checkpoint| checkpoint.save_final(0, counts())), []);
         let publishes_later = |checkpoint: &PublishCounts| {
             checkpoint.save_final(1, counts());
@@ -170,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn unsynced_counts_do_not_survive_a_reboot() {
+    fn unsynced_counts_do_not_survive_reboot() {
         let text = "clean 1 abc 2=1 3=1\n";
         assert_eq!(parse(text, 1, Some("abc")), Some(counts()));
         assert_eq!(parse(text, 1, Some("def")), None);

@@ -48,8 +48,8 @@ impl PubSub {
 
     /// Updates the limits from a `client-output-buffer-limit` value.
     pub(crate) fn change_limits(&self, text: &str) -> Result<(), String> {
-        let changed = self.limits().changed(text)?;
-        *self.limits.lock().unwrap_or_else(PoisonError::into_inner) = changed;
+        let updated = self.limits().changed(text)?;
+        *self.limits.lock().unwrap_or_else(PoisonError::into_inner) = updated;
         Ok(())
     }
 

@@ -61,13 +61,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_share_the_budget_beyond_their_free_bytes() {
+    fn connections_share_budget() {
         let budget = Arc::new(ReadAheadBudget::new(100));
-        let [mut one, mut other] = [(); 2].map(|()| ReadAhead::new(Arc::clone(&budget)));
-        assert!(one.set(FREE_BYTES + 99));
-        assert!(!other.set(FREE_BYTES + 1));
-        assert!(!one.set(FREE_BYTES + 200) && other.set(FREE_BYTES));
-        drop(one);
-        assert!(other.set(FREE_BYTES + 99));
+        let [mut first, mut second] = [(); 2].map(|()| ReadAhead::new(Arc::clone(&budget)));
+        assert!(first.set(FREE_BYTES + 99));
+        assert!(!second.set(FREE_BYTES + 1));
+        assert!(!first.set(FREE_BYTES + 200) && second.set(FREE_BYTES));
+        drop(first);
+        assert!(second.set(FREE_BYTES + 99));
     }
 }

@@ -158,8 +158,8 @@ impl Registry {
 
     /// Caps the hard limit at `output_bytes_max`.
     fn bounded(&self, limit: OutputLimit) -> OutputLimit {
-        let most = self.output_bytes_max as u64;
-        let hard = if limit.hard == 0 { most } else { limit.hard.min(most) };
+        let max = self.output_bytes_max as u64;
+        let hard = if limit.hard == 0 { max } else { limit.hard.min(max) };
         OutputLimit { hard, ..limit }
     }
 
@@ -175,12 +175,12 @@ impl Registry {
     }
 
     /// Delivers pub/sub messages to their subscribers.
-    pub(crate) fn hear(&self, all: Vec<(u64, Heard)>, limit: OutputLimit) {
+    pub(crate) fn hear(&self, messages: Vec<(u64, Heard)>, limit: OutputLimit) {
         let limit = self.bounded(limit);
         let entries = self.lock();
-        for (id, heard) in all {
+        for (id, message) in messages {
             if let Some(entry) = entries.get(&id)
-                && !entry.outbox.hear(heard, &limit)
+                && !entry.outbox.hear(message, &limit)
             {
                 warn!(id, client = %entry.peer, "subscriber disconnected: output limit exceeded");
             }
@@ -247,13 +247,13 @@ impl Registry {
         matching.map(|(_, entry)| entry.outbox.kill()).count()
     }
 
-    /// Closes the connections of non-`default` users for which `chosen` returns true, given the
-    /// user name and whether the connection has subscriptions.
-    pub(crate) fn kill_users(&self, chosen: impl Fn(&str, bool) -> bool) {
+    /// Closes the connections of non-`default` users for which `should_kill` returns true, given
+    /// the user name and whether the connection has subscriptions.
+    pub(crate) fn kill_users(&self, should_kill: impl Fn(&str, bool) -> bool) {
         for entry in self.lock().values() {
             let user = &entry.description.user;
-            let listens = entry.outbox.gauges.kind() == "pubsub";
-            if !user.is_empty() && chosen(user, listens) {
+            let is_subscriber = entry.outbox.gauges.kind() == "pubsub";
+            if !user.is_empty() && should_kill(user, is_subscriber) {
                 entry.outbox.kill();
             }
         }
@@ -268,12 +268,12 @@ impl Registry {
     pub(crate) fn list(&self, ids: &[u64], kind: Option<&str>) -> String {
         let now = clock::now();
         let entries = self.lock();
-        let chosen = entries.iter().filter(|(id, entry)| {
+        let matching = entries.iter().filter(|(id, entry)| {
             (ids.is_empty() || ids.contains(id))
                 && kind.is_none_or(|kind| kind == entry.outbox.gauges.kind())
         });
         let mut text = String::new();
-        for (id, Entry { outbox, peer, local, since, description }) in chosen {
+        for (id, Entry { outbox, peer, local, since, description }) in matching {
             let age = now.since(*since).as_secs();
             let _ = writeln!(
                 text,

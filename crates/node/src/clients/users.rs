@@ -29,7 +29,7 @@ const SHOWN: usize = 10;
 #[derive(Default)]
 pub(crate) struct KnownUsers {
     all: Mutex<Arc<Users>>,
-    /// A counter incremented on each change of `all`.
+    /// A counter incremented on each change of `users`.
     version: AtomicU64,
     /// The `ACL LOG` entries, newest first.
     refusals: Mutex<VecDeque<Entry>>,
@@ -55,36 +55,33 @@ impl KnownUsers {
     /// Caches `users` if they are newer, or if the cache is still at version `replaces`. Returns
     /// the previous users if they were replaced.
     pub(crate) fn keep(&self, users: Arc<Users>, replaces: Option<u64>) -> Option<Arc<Users>> {
-        let mut all = self.all.lock().unwrap_or_else(PoisonError::into_inner);
-        (users.version > all.version || replaces == Some(self.version())).then(|| {
-            let before = std::mem::replace(&mut *all, users);
+        let mut cached = self.all.lock().unwrap_or_else(PoisonError::into_inner);
+        (users.version > cached.version || replaces == Some(self.version())).then(|| {
+            let before = std::mem::replace(&mut *cached, users);
             self.version.fetch_add(1, Ordering::Release);
             before
         })
     }
 
     /// Adds a denial to the `ACL LOG`. `client` is the client's `CLIENT LIST` line.
-    pub(crate) fn note(&self, refused: Refused, client: String) {
+    pub(crate) fn note(&self, denial: Refused, client: String) {
         // A copy, since a slice would keep the whole request in memory.
-        let shortened =
+        let truncate =
             |name: &Bytes| Bytes::copy_from_slice(&name[..name.len().min(NAME_BYTES_MAX)]);
-        let refused = Refused {
-            object: shortened(&refused.object),
-            user: shortened(&refused.user),
-            ..refused
-        };
+        let denial =
+            Refused { object: truncate(&denial.object), user: truncate(&denial.user), ..denial };
         let now = clock::now();
-        let mut all = self.refusals();
+        let mut log = self.refusals();
         let is_same = |entry: &Entry| {
-            let own = &entry.refused;
-            (own.reason, own.context, &own.object, &own.user)
-                == (refused.reason, refused.context, &refused.object, &refused.user)
+            let logged = &entry.refused;
+            (logged.reason, logged.context, &logged.object, &logged.user)
+                == (denial.reason, denial.context, &denial.object, &denial.user)
                 && now.since(entry.at) < SAME_FOR
         };
-        let same = all.iter().position(is_same).and_then(|place| all.remove(place));
+        let same = log.iter().position(is_same).and_then(|index| log.remove(index));
         let count = same.map_or(0, |entry| entry.count) + 1;
-        all.push_front(Entry { refused, client, count, at: now });
-        all.truncate(REFUSALS_MAX);
+        log.push_front(Entry { refused: denial, client, count, at: now });
+        log.truncate(REFUSALS_MAX);
     }
 
     /// Executes `ACL LOG`.
@@ -92,12 +89,12 @@ impl KnownUsers {
         let error = |line: &'static str| Reply::Error(Bytes::from_static(line.as_bytes()));
         let count = match args.get(2) {
             None => SHOWN,
-            Some(word) if word.eq_ignore_ascii_case(b"reset") => {
+            Some(arg) if arg.eq_ignore_ascii_case(b"reset") => {
                 self.refusals().clear();
                 return Reply::Ok;
             }
-            Some(word) => {
-                match std::str::from_utf8(word).ok().and_then(|word| word.parse::<i64>().ok()) {
+            Some(arg) => {
+                match std::str::from_utf8(arg).ok().and_then(|arg| arg.parse::<i64>().ok()) {
                     Some(count) => usize::try_from(count).unwrap_or(0),
                     None => return error("ERR value is not an integer or out of range"),
                 }
@@ -105,18 +102,18 @@ impl KnownUsers {
         };
         let now = clock::now();
         let text = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
-        let shown = |Entry { refused, client, count, at }: &Entry| {
+        let to_reply = |Entry { refused: denial, client, count, at }: &Entry| {
             Reply::Map(vec![
                 (text("count"), Reply::Integer(*count)),
-                (text("reason"), text(refused.reason)),
-                (text("context"), text(refused.context)),
-                (text("object"), Reply::Bulk(refused.object.clone())),
-                (text("username"), Reply::Bulk(refused.user.clone())),
+                (text("reason"), text(denial.reason)),
+                (text("context"), text(denial.context)),
+                (text("object"), Reply::Bulk(denial.object.clone())),
+                (text("username"), Reply::Bulk(denial.user.clone())),
                 (text("age-seconds"), Reply::Double(now.since(*at).as_millis() as f64 / 1000.0)),
                 (text("client-info"), text(client)),
             ])
         };
-        Reply::Array(self.refusals().iter().take(count).map(shown).collect())
+        Reply::Array(self.refusals().iter().take(count).map(to_reply).collect())
     }
 
     fn refusals(&self) -> MutexGuard<'_, VecDeque<Entry>> {

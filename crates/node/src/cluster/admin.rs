@@ -54,19 +54,19 @@ impl AdminService {
             return Err(Failure::not_applied(FailureCode::NotFound, message).into());
         };
         let kind = kind(&report)?;
-        let elsewhere = |leader: NodeId| {
+        let leader_info = |leader: NodeId| {
             let leader = report.nodes.iter().find(|(info, _)| info.id == leader);
             leader.map(|(info, _)| info.clone())
         };
         let me = self.node.id;
         if let Some(leader) = status.raft.leader.filter(|leader| leader.node != me) {
-            return Ok(elsewhere(leader.node));
+            return Ok(leader_info(leader.node));
         }
         let (done, result) = oneshot::channel();
         self.node.events.send(Input::Change { group, kind, done });
         match result.await.map_err(|_| Status::unavailable("the node is stopping"))? {
             Ok(()) => Ok(None),
-            Err(ChangeFailure::NotLeader(Some(leader))) if leader != me => Ok(elsewhere(leader)),
+            Err(ChangeFailure::NotLeader(Some(leader))) if leader != me => Ok(leader_info(leader)),
             Err(failure) => Err(refused(failure)),
         }
     }
@@ -91,9 +91,9 @@ fn pass_on<T>(request: Request<T>) -> Result<Request<T>, Status> {
         let message = "leadership is changing; try again";
         return Err(Failure::may_retry(FailureCode::NoLeader, message).into());
     }
-    let mut onward = Request::new(request.into_inner());
-    onward.metadata_mut().insert(PASSED_ON, tonic::metadata::MetadataValue::from_static("1"));
-    Ok(onward)
+    let mut forwarded = Request::new(request.into_inner());
+    forwarded.metadata_mut().insert(PASSED_ON, tonic::metadata::MetadataValue::from_static("1"));
+    Ok(forwarded)
 }
 
 #[tonic::async_trait]
@@ -198,8 +198,8 @@ impl Admin for AdminService {
         &self,
         request: Request<proto::ReadStateRequest>,
     ) -> Answered<proto::ReadStateResponse> {
-        let part = self.snapshot_server.read(&self.node, &self.dir, request.into_inner()).await?;
-        Ok(Response::new(part))
+        let chunk = self.snapshot_server.read(&self.node, &self.dir, request.into_inner()).await?;
+        Ok(Response::new(chunk))
     }
 
     async fn hello(&self, request: Request<proto::HelloRequest>) -> Answered<proto::HelloResponse> {
@@ -261,9 +261,15 @@ fn refused(failure: ChangeFailure) -> Status {
             let message = "another membership change or leadership transfer is in progress";
             Failure::may_retry(FailureCode::Conflict, message).into()
         }
-        ChangeFailure::Senseless(why) => Failure::not_applied(FailureCode::Invalid, why).into(),
-        ChangeFailure::Refused(why) => Failure::not_applied(FailureCode::Conflict, why).into(),
-        ChangeFailure::NotHandedOver(why) => Failure::may_retry(FailureCode::Conflict, why).into(),
+        ChangeFailure::Senseless(reason) => {
+            Failure::not_applied(FailureCode::Invalid, reason).into()
+        }
+        ChangeFailure::Refused(reason) => {
+            Failure::not_applied(FailureCode::Conflict, reason).into()
+        }
+        ChangeFailure::NotHandedOver(reason) => {
+            Failure::may_retry(FailureCode::Conflict, reason).into()
+        }
         ChangeFailure::Unfinished => {
             let message = "the change timed out or the leader changed; check the cluster status \
                 and retry";

@@ -63,10 +63,10 @@ pub(crate) async fn directory(
         }
     }
     let expected = Expected { node: Some(settings.id), cluster: None };
-    let what = format!("the directory {}", dir.display());
+    let resource = format!("the directory {}", dir.display());
     let is_locked = |error: &DirectoryError| matches!(error, DirectoryError::Locked(_));
     let opened =
-        retry_while_in_use(&what, is_locked, || Directory::open(RealDisk, dir, expected)).await;
+        retry_while_in_use(&resource, is_locked, || Directory::open(RealDisk, dir, expected)).await;
     let mut directory = opened?;
     if directory.initials().next().is_none() && !notes::has_begun_log(&directory) {
         // The node has just joined, so the directory holds nothing that an older release would need
@@ -79,7 +79,7 @@ pub(crate) async fn directory(
 fn own_info(
     settings: &Settings,
     addresses: &Addresses,
-    (incarnation, level): (Incarnation, ClusterVersion),
+    (incarnation, version): (Incarnation, ClusterVersion),
 ) -> NodeInfo {
     let Advertised { resp, resp_tls, grpc, http } = Advertised::of(settings, addresses);
     NodeInfo {
@@ -92,8 +92,8 @@ fn own_info(
         grpc,
         http,
         readiness: Readiness::Ready,
-        level,
-        level_max: level,
+        level: version,
+        level_max: version,
         ..NodeInfo::default()
     }
 }
@@ -102,22 +102,22 @@ fn own_info(
 async fn join(settings: &Settings, address: &str, addresses: &Addresses) -> Result<(), StartError> {
     let incarnation = Incarnation(random()?);
     let me = own_info(settings, addresses, (incarnation, settings.level_max));
-    let answer = hello(settings, address, &me).await.map_err(|status| {
+    let response = hello(settings, address, &me).await.map_err(|status| {
         StartError::Refused(format!(
             "cannot join the cluster at {address}: {}\nhint: --join takes the gRPC address of a \
              running node",
             status.message()
         ))
     })?;
-    if answer.phase() != proto::Phase::Member {
+    if response.phase() != proto::Phase::Member {
         return Err(StartError::Refused(format!(
             "the node at {address} does not belong to a cluster yet"
         )));
     }
-    let format = Format { cluster: answer.cluster_id, node: settings.id, incarnation };
+    let format = Format { cluster: response.cluster_id, node: settings.id, incarnation };
     Directory::format(&RealDisk, &settings.dir, format)?;
-    remember(&settings.dir, &answer.members, settings.id)?;
-    info!(cluster = format!("{:016x}", answer.cluster_id), "joined the cluster");
+    remember(&settings.dir, &response.members, settings.id)?;
+    info!(cluster = format!("{:016x}", response.cluster_id), "joined the cluster");
     Ok(())
 }
 
@@ -127,18 +127,18 @@ async fn found(
     listener: &std::net::TcpListener,
     addresses: &Addresses,
 ) -> Result<(), StartError> {
-    let (incarnation, level) = own_incarnation(settings)?;
-    let me = own_info(settings, addresses, (incarnation, level));
+    let (incarnation, version) = own_incarnation(settings)?;
+    let me = own_info(settings, addresses, (incarnation, version));
     let known = Arc::new(Mutex::new(BTreeMap::from([(me.id, me.clone())])));
     // Serve `Hello` on a temporary server while polling the other members.
     let (done, stop) = oneshot::channel::<()>();
     let server = {
-        let founder = BootstrapService { me: me.clone(), known: Arc::clone(&known) };
-        let nobody = Local { cluster: ClusterId(0), node: me.id, incarnation };
+        let service = BootstrapService { me: me.clone(), known: Arc::clone(&known) };
+        let local = Local { cluster: ClusterId(0), node: me.id, incarnation };
         let runtime = tokio::runtime::Handle::current();
         let config = PeerConfig::default();
         let ignore = |_, _| {};
-        let peers = PeerTransport::new(nobody, settings.live(), config, runtime, ignore, |_| {})?;
+        let peers = PeerTransport::new(local, settings.live(), config, runtime, ignore, |_| {})?;
         let listener = listener.try_clone().map_err(StartError::Listener)?;
         let security = settings.live();
         tokio::spawn(async move {
@@ -146,7 +146,7 @@ async fn found(
                 let _ = stop.await;
             };
             let limits = Limits::default();
-            serve(listener, founder.clone(), founder, &peers, &security, &limits, stop).await
+            serve(listener, service.clone(), service, &peers, &security, &limits, stop).await
         })
     };
     let outcome = gather(settings, &me, &known).await;
@@ -156,15 +156,15 @@ async fn found(
     let format = Format { cluster, node: me.id, incarnation };
     Directory::format(&RealDisk, &settings.dir, format)?;
     let mut directory = Directory::open(RealDisk, &settings.dir, Expected::default())?;
-    let founders: Vec<Member> = members
+    let initial_members: Vec<Member> = members
         .values()
         .map(|info| Member::new(info.id, info.incarnation, FOUNDING_REPLICA))
         .collect();
-    directory.raise_level(level)?;
-    let founders_level = members.values().map(|info| info.level).min().unwrap_or_default();
-    notes::set_founders_level(&mut directory, founders_level)?;
-    let replicas = if settings.groups > 1 { SHARDED_REPLICAS } else { founders.len() };
-    notes::set_initials(&mut directory, &founders, replicas, settings.groups)?;
+    directory.raise_level(version)?;
+    let bootstrap_version = members.values().map(|info| info.level).min().unwrap_or_default();
+    notes::set_founders_level(&mut directory, bootstrap_version)?;
+    let replicas = if settings.groups > 1 { SHARDED_REPLICAS } else { initial_members.len() };
+    notes::set_initials(&mut directory, &initial_members, replicas, settings.groups)?;
     let infos: Vec<_> = members.values().map(node_info).collect();
     remember(&settings.dir, &infos, me.id)?;
     info!(cluster = format!("{cluster:016x}"), "cluster bootstrapped");
@@ -182,21 +182,21 @@ async fn gather(
 ) -> Result<(u64, InitialMembers), StartError> {
     loop {
         for (id, address) in &settings.peers {
-            let Ok(answer) = hello(settings, address, me).await else { continue };
-            let Some(node) = answer.node.as_ref().filter(|node| node.id == id.0) else {
+            let Ok(response) = hello(settings, address, me).await else { continue };
+            let Some(node) = response.node.as_ref().filter(|node| node.id == id.0) else {
                 return Err(StartError::Refused(format!(
                     "--peer {id}={address}: the node at that address has a different id"
                 )));
             };
-            if answer.phase() == proto::Phase::Member {
-                return adopt(me, &answer, settings);
+            if response.phase() == proto::Phase::Member {
+                return adopt(me, &response, settings);
             }
             let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
             known.insert(*id, from_proto(node));
         }
-        let all = known.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if settings.peers.iter().all(|(id, _)| all.contains_key(id)) {
-            return Ok((cluster_id(&all, settings.groups), all));
+        let members = known.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if settings.peers.iter().all(|(id, _)| members.contains_key(id)) {
+            return Ok((cluster_id(&members, settings.groups), members));
         }
         tokio::time::sleep(ASK_INTERVAL).await;
     }
@@ -205,22 +205,23 @@ async fn gather(
 /// Validates and adopts the member list of a peer that has finished bootstrapping.
 fn adopt(
     me: &NodeInfo,
-    answer: &proto::HelloResponse,
+    response: &proto::HelloResponse,
     settings: &Settings,
 ) -> Result<(u64, InitialMembers), StartError> {
-    let mut all: InitialMembers =
-        answer.members.iter().map(|node| (NodeId(node.id), from_proto(node))).collect();
-    all.retain(|id, _| *id == me.id || settings.peers.iter().any(|(peer, _)| peer == id));
-    let named = all.get(&me.id).is_some_and(|info| info.incarnation == me.incarnation);
-    let is_the_same = |groups| cluster_id(&all, groups) == answer.cluster_id;
-    if named && !is_the_same(settings.groups) && (1..=GROUPS_MAX).any(is_the_same) {
+    let mut members: InitialMembers =
+        response.members.iter().map(|node| (NodeId(node.id), from_proto(node))).collect();
+    members.retain(|id, _| *id == me.id || settings.peers.iter().any(|(peer, _)| peer == id));
+    let is_listed = members.get(&me.id).is_some_and(|info| info.incarnation == me.incarnation);
+    let matches_cluster_id = |groups| cluster_id(&members, groups) == response.cluster_id;
+    if is_listed && !matches_cluster_id(settings.groups) && (1..=GROUPS_MAX).any(matches_cluster_id)
+    {
         return Err(StartError::Refused(
             "the cluster was bootstrapped with a different number of groups\n\
              hint: `groups` must be the same on all initial members"
                 .to_owned(),
         ));
     }
-    if !named || !is_the_same(settings.groups) {
+    if !is_listed || !matches_cluster_id(settings.groups) {
         return Err(StartError::Refused(format!(
             "the cluster already exists, and node {} is registered with a different data \
              directory\n\
@@ -229,13 +230,13 @@ fn adopt(
             me.id, me.id
         )));
     }
-    Ok((answer.cluster_id, all))
+    Ok((response.cluster_id, members))
 }
 
 /// Computes the cluster id: FNV-1a over the node ids and incarnations in id order, and the group
 /// count if it exceeds one. Members configured with different group counts thus get different ids.
-fn cluster_id(founders: &InitialMembers, groups: usize) -> u64 {
-    let numbers = founders.values().flat_map(|info| [info.id.0, info.incarnation.0]);
+fn cluster_id(initial_members: &InitialMembers, groups: usize) -> u64 {
+    let numbers = initial_members.values().flat_map(|info| [info.id.0, info.incarnation.0]);
     let groups = (groups > 1).then_some(groups as u64);
     numbers.chain(groups).flat_map(u64::to_be_bytes).fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
@@ -247,33 +248,33 @@ fn cluster_id(founders: &InitialMembers, groups: usize) -> u64 {
 /// parse the file, and generates a new incarnation.
 fn own_incarnation(settings: &Settings) -> Result<(Incarnation, ClusterVersion), StartError> {
     let dir = &settings.dir;
-    let kept = match std::fs::read_to_string(dir.join(FOUNDING_FILE)) {
+    let stored = match std::fs::read_to_string(dir.join(FOUNDING_FILE)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         // Don't generate a new incarnation: other members may already know the one in the file.
         Err(source) => {
             return Err(StartError::Unreadable { path: dir.join(FOUNDING_FILE), source });
         }
-        Ok(kept) => Some(kept),
+        Ok(stored) => Some(stored),
     };
-    if let Some(kept) = kept.and_then(|text| read_founding(text.trim())) {
-        return Ok(kept);
+    if let Some(stored) = stored.and_then(|text| read_founding(text.trim())) {
+        return Ok(stored);
     }
-    let (number, level) = (random()?, settings.level_max);
+    let (number, version) = (random()?, settings.level_max);
     std::fs::create_dir_all(dir).map_err(StartError::Listener)?;
-    let text = match level {
+    let text = match version {
         ClusterVersion::FIRST => format!("{number:016x}\n"),
-        level => format!("{number:016x} level {level}\n"),
+        version => format!("{number:016x} level {version}\n"),
     };
     replace_file(&RealDisk, dir, FOUNDING_FILE, text.as_bytes()).map_err(StartError::Listener)?;
-    Ok((Incarnation(number), level))
+    Ok((Incarnation(number), version))
 }
 
 fn read_founding(text: &str) -> Option<(Incarnation, ClusterVersion)> {
-    let (number, level) = match text.split_once(" level ") {
-        Some((number, level)) => (number, ClusterVersion::known(level.parse().ok()?)?),
+    let (number, version) = match text.split_once(" level ") {
+        Some((number, version)) => (number, ClusterVersion::known(version.parse().ok()?)?),
         None => (text, ClusterVersion::FIRST),
     };
-    Some((Incarnation(u64::from_str_radix(number, 16).ok()?), level))
+    Some((Incarnation(u64::from_str_radix(number, 16).ok()?), version))
 }
 
 fn random() -> Result<u64, StartError> {
@@ -299,7 +300,7 @@ fn not_yet() -> Status {
 
 /// Implements `Kv` with the same error for every call. The macro wraps the whole `impl`, because
 /// `async_trait` must see the expanded methods.
-macro_rules! kv_not_yet {
+macro_rules! impl_bootstrapping_kv {
     ($($name:ident($request:ident) -> $response:ident),* $(,)?) => {
         #[tonic::async_trait]
         impl Kv for BootstrapService {
@@ -381,7 +382,7 @@ impl Admin for BootstrapService {
     }
 }
 
-kv_not_yet!(
+impl_bootstrapping_kv!(
     open_session(OpenSessionRequest) -> OpenSessionResponse,
     get(GetRequest) -> GetResponse,
     set(SetRequest) -> SetResponse,

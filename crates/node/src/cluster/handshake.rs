@@ -70,7 +70,7 @@ pub(crate) fn node_info(info: &NodeInfo) -> proto::NodeInfo {
 }
 
 pub(crate) fn from_proto(node: &proto::NodeInfo) -> NodeInfo {
-    let level = ClusterVersion::at_most(u8::try_from(node.level).unwrap_or(u8::MAX));
+    let version = ClusterVersion::at_most(u8::try_from(node.level).unwrap_or(u8::MAX));
     NodeInfo {
         id: NodeId(node.id),
         incarnation: Incarnation(node.incarnation),
@@ -81,8 +81,8 @@ pub(crate) fn from_proto(node: &proto::NodeInfo) -> NodeInfo {
         grpc: node.grpc.clone(),
         http: node.http.clone(),
         readiness: Readiness::Ready,
-        level,
-        level_max: level,
+        level: version,
+        level_max: version,
         ..NodeInfo::default()
     }
 }

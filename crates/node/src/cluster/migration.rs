@@ -10,7 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_replica::host::Clock;
-use kontiki_replica::{Answer, Caller, Failure, Found, Migrator, MigratorLimits, MigratorOutput, Report, Target};
+use kontiki_replica::{
+    Answer, Caller, Failure, Found, Migrator, MigratorLimits, MigratorOutput, Report, Target,
+};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, info};
@@ -37,27 +39,27 @@ enum Completion {
 /// Drives the migrator until the node stops.
 pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
     let mut migrator = Migrator::new(node.client_id(SESSION), MigratorLimits::default());
-    let stops = Failpoints::new(node.settings.move_stops.clone(), node.id);
-    let mut open = JoinSet::new();
+    let failpoints = Failpoints::new(node.settings.move_stops.clone(), node.id);
+    let mut pending = JoinSet::new();
     loop {
         let now = clock::now();
         migrator.set_time(now, node.log_time());
         for output in migrator.poll() {
-            if let (Some(stops), MigratorOutput::Report(Report::Stage { side, stage, .. })) =
-                (&stops, &output)
+            if let (Some(failpoints), MigratorOutput::Report(Report::Stage { side, stage, .. })) =
+                (&failpoints, &output)
             {
                 tokio::select! {
                     _ = stop.changed() => return,
-                    () = stops.pass(*side, *stage) => {}
+                    () = failpoints.pass(*side, *stage) => {}
                 }
             }
-            dispatch(&node, output, &mut open);
+            dispatch(&node, output, &mut pending);
         }
         let wait = migrator.next_deadline().since(now).min(SLEEP_MAX);
         tokio::select! {
             _ = stop.changed() => return,
             () = node.moving.arrived() => {}
-            Some(Ok(completion)) = open.join_next(), if !open.is_empty() => {
+            Some(Ok(completion)) = pending.join_next(), if !pending.is_empty() => {
                 complete(&mut migrator, completion);
             }
             () = tokio::time::sleep(wait) => {}
@@ -65,7 +67,7 @@ pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
         migrator.set_time(clock::now(), node.log_time());
         for wakeup in node.moving.take() {
             match wakeup {
-                Wakeup::Role(group, leads) => migrator.role(group, leads),
+                Wakeup::Role(group, term) => migrator.role(group, term),
                 Wakeup::Controller => {
                     migrator.set_hears_controller(true);
                     migrator.controller_changed();
@@ -74,7 +76,7 @@ pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
                 Wakeup::NoController => migrator.set_hears_controller(false),
             }
         }
-        while let Some(Ok(completion)) = open.try_join_next() {
+        while let Some(Ok(completion)) = pending.try_join_next() {
             complete(&mut migrator, completion);
         }
     }
@@ -87,22 +89,22 @@ fn complete(migrator: &mut Migrator, completion: Completion) {
     }
 }
 
-fn dispatch(node: &Arc<Shared>, output: MigratorOutput, open: &mut JoinSet<Completion>) {
+fn dispatch(node: &Arc<Shared>, output: MigratorOutput, pending: &mut JoinSet<Completion>) {
     match output {
         MigratorOutput::Ask { ticket, to, ask } => {
             let (sender, answer) = oneshot::channel();
             let caller = Caller { connection: 0, ticket: node.registry.call(sender) };
             node.events.send(Input::Ask { to: Target::Group(to), caller, ask });
-            open.spawn(async move {
+            pending.spawn(async move {
                 // The sender is dropped only when the node shuts down.
                 let answer = answer.await.unwrap_or(Answer::Failed(Failure::Unknown));
                 Completion::Answer(ticket, answer)
             });
         }
         MigratorOutput::Look { ticket, group, look } => {
-            let (taken, found) = oneshot::channel();
-            node.events.send(Input::Look { group, look, taken });
-            open.spawn(async move {
+            let (sender, found) = oneshot::channel();
+            node.events.send(Input::Look { group, look, taken: sender });
+            pending.spawn(async move {
                 Completion::Found(ticket, found.await.unwrap_or_default().map(Box::new))
             });
         }
@@ -139,7 +141,7 @@ fn show(node: &Shared, report: Report) {
             }
         }
         Report::GivenUp { id, why } => {
-            info!(%id, ?why, "migration attempt aborted");
+            info!(%id, reason = ?why, "migration attempt aborted");
             metrics.given_up.inc();
         }
     }

@@ -58,7 +58,7 @@ impl Peers {
 }
 
 pub(crate) fn write<'a>(dir: &Path, peers: impl Iterator<Item = &'a NodeInfo>) -> io::Result<()> {
-    let lines: Vec<Line> = peers
+    let records: Vec<Line> = peers
         .map(|peer| Line {
             id: peer.id.0,
             incarnation: peer.incarnation.0,
@@ -72,7 +72,7 @@ pub(crate) fn write<'a>(dir: &Path, peers: impl Iterator<Item = &'a NodeInfo>) -
             level: peer.level.get(),
         })
         .collect();
-    let bytes = serde_json::to_vec_pretty(&lines).map_err(io::Error::other)?;
+    let bytes = serde_json::to_vec_pretty(&records).map_err(io::Error::other)?;
     replace_file(&RealDisk, dir, NAME, &bytes)
 }
 
@@ -86,21 +86,21 @@ pub(crate) fn read(dir: &Path) -> Result<Vec<NodeInfo>, StartError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         read => read.map_err(|source| StartError::Unreadable { path, source })?,
     };
-    let lines: Vec<Line> = serde_json::from_slice(&bytes).unwrap_or_default();
-    let infos = lines.into_iter().map(|line| NodeInfo {
-        id: NodeId(line.id),
-        incarnation: Incarnation(line.incarnation),
-        boot: line.boot,
+    let records: Vec<Line> = serde_json::from_slice(&bytes).unwrap_or_default();
+    let infos = records.into_iter().map(|record| NodeInfo {
+        id: NodeId(record.id),
+        incarnation: Incarnation(record.incarnation),
+        boot: record.boot,
         pid: 0,
-        resp: line.resp,
-        resp_tls: line.resp_tls,
-        resp_cluster: line.resp_cluster,
-        resp_cluster_tls: line.resp_cluster_tls,
-        grpc: line.grpc,
-        http: line.http,
+        resp: record.resp,
+        resp_tls: record.resp_tls,
+        resp_cluster: record.resp_cluster,
+        resp_cluster_tls: record.resp_cluster_tls,
+        grpc: record.grpc,
+        http: record.http,
         readiness: Readiness::Ready,
-        level: ClusterVersion::at_most(line.level),
-        level_max: ClusterVersion::at_most(line.level),
+        level: ClusterVersion::at_most(record.level),
+        level_max: ClusterVersion::at_most(record.level),
     });
     Ok(infos.collect())
 }

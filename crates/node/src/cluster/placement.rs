@@ -22,11 +22,11 @@ use std::time::Duration;
 
 use kontiki_apply::notes::FOUNDING_REPLICA;
 use kontiki_raft::Role;
+use kontiki_replica::host::Topology;
 use kontiki_replica::ownership::{BEGINS_AFTER, Beginning, CONTROLLER};
 use kontiki_replica::placement::{
     Pace, Placing, controller_nodes, first_replica, leaders, life_of, place,
 };
-use kontiki_replica::host::Topology;
 use kontiki_replica::{ChangeKind, FIRST_GROUP, GroupStatus};
 use kontiki_shard::{Call, Configuration, GroupEntry, GroupRef, Observed, Op, Told};
 use kontiki_storage::directory::Directory;
@@ -81,27 +81,27 @@ pub(crate) async fn run(
         led: BTreeMap::new(),
         pace: Pace::default(),
     };
-    let (mut wait, mut again) = (DEBOUNCE, RETRY_MIN);
+    let (mut wait, mut backoff) = (DEBOUNCE, RETRY_MIN);
     loop {
         tokio::select! {
             _ = stop.changed() => return,
             () = node.placing.woken() => {
                 tokio::time::sleep(DEBOUNCE).await;
-                again = RETRY_MIN;
+                backoff = RETRY_MIN;
             }
             Some(Ok(group)) = reconciler.changes.join_next(), if !reconciler.changes.is_empty() => {
                 reconciler.changing.remove(&group);
-                again = RETRY_MIN;
+                backoff = RETRY_MIN;
             }
             () = tokio::time::sleep(wait) => {}
         }
-        let turn = reconciler.turn();
-        let is_settled = tokio::select! {
-            is_settled = turn => is_settled,
+        let pass = reconciler.turn();
+        let has_converged = tokio::select! {
+            has_converged = pass => has_converged,
             _ = stop.changed() => return,
         };
-        wait = if is_settled { IDLE_INTERVAL } else { again };
-        again = if is_settled { RETRY_MIN } else { (2 * again).min(RETRY_MAX) };
+        wait = if has_converged { IDLE_INTERVAL } else { backoff };
+        backoff = if has_converged { RETRY_MIN } else { (2 * backoff).min(RETRY_MAX) };
     }
 }
 
@@ -118,33 +118,33 @@ impl Reconciler {
         let (sender, report) = oneshot::channel();
         self.node.events.send(Input::Status(sender));
         let Ok(report) = report.await else { return true };
-        let mut is_settled = self.place_led(&configuration, &report).await;
-        let here: BTreeMap<GroupId, Member> =
+        let mut has_converged = self.place_led(&configuration, &report).await;
+        let local: BTreeMap<GroupId, Member> =
             report.groups.iter().map(|status| (status.group, status.raft.me)).collect();
         for (id, entry) in configuration.groups() {
-            if !here.contains_key(&id) && self.should_bootstrap(id, entry) {
+            if !local.contains_key(&id) && self.should_bootstrap(id, entry) {
                 let group = GroupRef { id, joined: entry.joined };
                 self.begin(group).await;
-                is_settled = false;
+                has_converged = false;
             }
         }
-        is_settled & self.remove_gone(&configuration, &here).await
+        has_converged & self.remove_gone(&configuration, &local).await
     }
 
     async fn place_led(&mut self, configuration: &Configuration, report: &StatusReport) -> bool {
-        let mut is_settled = true;
+        let mut has_converged = true;
         let leads = |status: &&GroupStatus| status.raft.role == Role::Leader;
         let led: BTreeSet<GroupId> =
             report.groups.iter().filter(leads).map(|status| status.group).collect();
         self.led.retain(|group, _| led.contains(group));
         let controller = report.groups.iter().find(|status| status.group == CONTROLLER);
         let controller = controller.map(members).unwrap_or_default();
-        let to_lead = leaders(configuration, &controller, &report.nodes);
+        let preferred_leaders = leaders(configuration, &controller, &report.nodes);
         let now = clock::now();
         for status in report.groups.iter().filter(leads) {
             let group = status.group;
             let members = members(status);
-            let wanted = match configuration.group(group) {
+            let desired = match configuration.group(group) {
                 _ if group == CONTROLLER => controller_nodes(configuration, &members),
                 Some(entry) => entry.nodes.clone(),
                 None => continue,
@@ -155,11 +155,16 @@ impl Reconciler {
                 *since = (term, now);
             }
             let may_transfer = self.pace.allows(group, since.1, now);
-            match place(&status.raft, &wanted, to_lead.get(&group).copied(), &report.nodes) {
+            match place(
+                &status.raft,
+                &desired,
+                preferred_leaders.get(&group).copied(),
+                &report.nodes,
+            ) {
                 Placing::Settled => {}
-                Placing::Wait => is_settled = false,
+                Placing::Wait => has_converged = false,
                 Placing::Change(kind) => {
-                    is_settled = false;
+                    has_converged = false;
                     let is_transfer = matches!(kind, ChangeKind::Transfer(_));
                     if !self.changing.contains(&group) && (may_transfer || !is_transfer) {
                         *since = (term, now);
@@ -170,9 +175,9 @@ impl Reconciler {
                     }
                 }
             }
-            is_settled &= self.observe(configuration, status, members).await;
+            has_converged &= self.observe(configuration, status, members).await;
         }
-        is_settled
+        has_converged
     }
 
     fn change(&mut self, group: GroupId, kind: ChangeKind) {
@@ -213,11 +218,11 @@ impl Reconciler {
             return true;
         }
         let op = Op::Observe { group, at, nodes: nodes.clone() };
-        let is_told = reshard::decide(&self.node, op).await.is_ok();
-        if is_told {
+        let is_recorded = reshard::decide(&self.node, op).await.is_ok();
+        if is_recorded {
             self.observed.insert(group.id, Observed { at, nodes });
         }
-        is_told
+        is_recorded
     }
 
     /// Reads the controller's recorded memberships, and returns its configuration.
@@ -258,8 +263,12 @@ impl Reconciler {
             let member =
                 Member::new(self.node.id, self.node.incarnation, first_replica(group.joined));
             info!(group = %group.id, %member, "bootstrapping group");
-            let beginning = Beginning::Joined(group);
-            self.node.events.send(Input::Begin { group: group.id, member, beginning });
+            let initial_state = Beginning::Joined(group);
+            self.node.events.send(Input::Begin {
+                group: group.id,
+                member,
+                beginning: initial_state,
+            });
         }
     }
 
@@ -280,24 +289,28 @@ impl Reconciler {
         }
         let group = GroupRef { id: FIRST_GROUP, joined: 0 };
         let call = Call::Share { group, controller: self.node.id };
-        let told = reshard::tell(&self.node, FIRST_GROUP, &call).await;
-        if !matches!(told, Ok(Told::Shares { controller: Some(node), .. }) if node == self.node.id)
+        let reply = reshard::tell(&self.node, FIRST_GROUP, &call).await;
+        if !matches!(reply, Ok(Told::Shares { controller: Some(node), .. }) if node == self.node.id)
         {
             // Another node was designated, or the group is unavailable.
-            return told.is_ok();
+            return reply.is_ok();
         }
         let (sender, report) = oneshot::channel();
         self.node.events.send(Input::Status(sender));
         let Ok(report) = report.await else { return true };
-        let of = |group| move |status: &&GroupStatus| status.group == group;
-        let nodes = report.groups.iter().find(of(FIRST_GROUP)).map(members);
+        let is_group = |group| move |status: &&GroupStatus| status.group == group;
+        let nodes = report.groups.iter().find(is_group(FIRST_GROUP)).map(members);
         if let Some(nodes) = nodes
             && !report.groups.iter().any(|status| status.group == CONTROLLER)
         {
             let member = Member::new(self.node.id, self.node.incarnation, FOUNDING_REPLICA);
             info!(%member, "bootstrapping the controller");
-            let beginning = Beginning::AdoptingController { group: FIRST_GROUP, nodes };
-            self.node.events.send(Input::Begin { group: CONTROLLER, member, beginning });
+            let initial_state = Beginning::AdoptingController { group: FIRST_GROUP, nodes };
+            self.node.events.send(Input::Begin {
+                group: CONTROLLER,
+                member,
+                beginning: initial_state,
+            });
         }
         false
     }
@@ -306,22 +319,22 @@ impl Reconciler {
     async fn remove_gone(
         &mut self,
         configuration: &Configuration,
-        here: &BTreeMap<GroupId, Member>,
+        local: &BTreeMap<GroupId, Member>,
     ) -> bool {
-        let is_gone = |configuration: &Configuration, group: GroupId, member: Member| {
+        let has_departed = |configuration: &Configuration, group: GroupId, member: Member| {
             let joined = configuration.group(group).map(|entry| entry.joined);
             group != CONTROLLER && joined != Some(life_of(member.replica))
         };
-        let gone = |configuration: &Configuration| -> Vec<(GroupId, Member)> {
-            let here = here.iter().map(|(group, member)| (*group, *member));
-            here.filter(|(group, member)| is_gone(configuration, *group, *member)).collect()
+        let departed = |configuration: &Configuration| -> Vec<(GroupId, Member)> {
+            let local = local.iter().map(|(group, member)| (*group, *member));
+            local.filter(|(group, member)| has_departed(configuration, *group, *member)).collect()
         };
-        if gone(configuration).is_empty() {
+        if departed(configuration).is_empty() {
             return true;
         }
         // The cached configuration may predate the group, so confirm with a linearizable read.
         let Some(configuration) = self.read_observed().await else { return false };
-        for (group, member) in gone(&configuration) {
+        for (group, member) in departed(&configuration) {
             info!(%group, %member, "removing the replica of a departed group");
             self.node.events.send(Input::Remove { group, member });
         }

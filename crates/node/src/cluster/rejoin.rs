@@ -24,10 +24,10 @@ const ROUND: Duration = Duration::from_millis(500);
 
 /// Announces this incarnation until all peers know it or the node stops.
 pub(crate) async fn run(node: Arc<Shared>, settings: Settings, mut stop: watch::Receiver<bool>) {
-    let mut knowing = BTreeSet::new();
+    let mut informed = BTreeSet::new();
     loop {
         let done = tokio::select! {
-            done = round(&node, &settings, &mut knowing) => done,
+            done = round(&node, &settings, &mut informed) => done,
             _ = stop.changed() => return,
         };
         if done {
@@ -40,8 +40,8 @@ pub(crate) async fn run(node: Arc<Shared>, settings: Settings, mut stop: watch::
     }
 }
 
-/// Calls each peer that is not in `knowing`. Returns whether all peers now know this incarnation.
-async fn round(node: &Shared, settings: &Settings, knowing: &mut BTreeSet<NodeId>) -> bool {
+/// Calls each peer that is not in `informed`. Returns whether all peers now know this incarnation.
+async fn round(node: &Shared, settings: &Settings, informed: &mut BTreeSet<NodeId>) -> bool {
     let (sender, report) = oneshot::channel();
     node.events.send(Input::Status(sender));
     let Ok(report) = report.await else { return true };
@@ -51,10 +51,10 @@ async fn round(node: &Shared, settings: &Settings, knowing: &mut BTreeSet<NodeId
     let others = report.nodes.iter().filter(|(info, _)| info.id != node.id);
     let mut is_done = true;
     for (peer, _) in others.filter(|(info, _)| !info.grpc.is_empty()) {
-        if !knowing.contains(&peer.id) {
+        if !informed.contains(&peer.id) {
             match hello(settings, &peer.grpc, me).await {
-                Ok(answer) if knows(&answer, me) => {
-                    knowing.insert(peer.id);
+                Ok(response) if knows(&response, me) => {
+                    informed.insert(peer.id);
                 }
                 _ => is_done = false,
             }
@@ -63,6 +63,6 @@ async fn round(node: &Shared, settings: &Settings, knowing: &mut BTreeSet<NodeId
     is_done
 }
 
-fn knows(answer: &proto::HelloResponse, me: &NodeInfo) -> bool {
-    answer.members.iter().any(|node| (node.id, node.incarnation) == (me.id.0, me.incarnation.0))
+fn knows(response: &proto::HelloResponse, me: &NodeInfo) -> bool {
+    response.members.iter().any(|node| (node.id, node.incarnation) == (me.id.0, me.incarnation.0))
 }

@@ -10,9 +10,11 @@ use std::time::Duration;
 use kontiki_kv::{Proposal, Reply as KvReply, WriteRequest};
 use kontiki_net::proto::reshape_request::Change;
 use kontiki_net::{Failure, FailureCode, Outcome, proto};
-use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
 use kontiki_replica::host::{Clock, Topology};
-use kontiki_replica::{Answer as Answered, Ask, Caller, RETENTION_MILLIS, RoutingTable, SessionWrite, Target};
+use kontiki_replica::ownership::{self, CONTROLLER, OwnershipError};
+use kontiki_replica::{
+    Answer as CoreAnswer, Ask, Caller, RETENTION_MILLIS, RoutingTable, SessionWrite, Target,
+};
 use kontiki_shard::balance::{self, Cut, Loads, Wishes};
 use kontiki_shard::{
     Answer, Call, Configuration, GroupRef, Move, Observed, Op, Phase, Query, Refusal, Reply,
@@ -47,12 +49,12 @@ pub(crate) struct Overview {
     pub(crate) observed: BTreeMap<GroupId, Observed>,
 }
 
-fn refused(why: impl Into<String>) -> Status {
-    Failure::not_applied(FailureCode::Conflict, why.into()).into()
+fn refused(reason: impl Into<String>) -> Status {
+    Failure::not_applied(FailureCode::Conflict, reason.into()).into()
 }
 
-fn invalid(why: impl Into<String>) -> Status {
-    Failure::not_applied(FailureCode::Invalid, why.into()).into()
+fn invalid(reason: impl Into<String>) -> Status {
+    Failure::not_applied(FailureCode::Invalid, reason.into()).into()
 }
 
 fn unexpected() -> Status {
@@ -72,8 +74,8 @@ async fn request(node: &Shared, to: GroupId, ask: Ask) -> Result<KvReply, Status
     let caller = Caller { connection: 0, ticket: node.registry.call(sender) };
     node.events.send(Input::Ask { to: Target::Group(to), caller, ask });
     match receiver.await {
-        Ok(Answered::Reply(reply)) => Ok(reply),
-        Ok(Answered::Failed(failure)) => Err(told(failure).into()),
+        Ok(CoreAnswer::Reply(reply)) => Ok(reply),
+        Ok(CoreAnswer::Failed(failure)) => Err(told(failure).into()),
         Err(_) => {
             let message = "the node is shutting down";
             Err(Failure::unknown(FailureCode::ShuttingDown, message).into())
@@ -141,13 +143,13 @@ pub(crate) async fn slots(
     node: &Shared,
     request: &proto::SlotsRequest,
 ) -> Result<proto::SlotsResponse, Status> {
-    let now = overview(node).await?;
+    let state = overview(node).await?;
     let at = request.epoch.map(Epoch);
     let Answer::Configuration { found, oldest } = ask(node, &Query::Configuration { at }).await?
     else {
         return Err(unexpected());
     };
-    let current = now.configuration.epoch();
+    let current = state.configuration.epoch();
     let Some(configuration) = found else {
         return Err(Failure::not_applied(
             FailureCode::NotFound,
@@ -161,7 +163,7 @@ pub(crate) async fn slots(
     let groups = configuration.groups().map(|(id, group)| proto::SlotGroup {
         id: id.0,
         nodes: group.nodes.iter().map(|node| node.0).collect(),
-        members: now
+        members: state
             .observed
             .get(&id)
             .map(|observed| observed.nodes.iter().map(|node| node.0).collect())
@@ -178,7 +180,7 @@ pub(crate) async fn slots(
         current_epoch: current.0,
         groups: groups.collect(),
         ranges: ranges.collect(),
-        moves: now.moves.iter().map(slot_move).collect(),
+        moves: state.moves.iter().map(slot_move).collect(),
         controller_nodes: controller_nodes(node),
     })
 }
@@ -186,30 +188,30 @@ pub(crate) async fn slots(
 /// Returns the nodes of the controller's voters.
 fn controller_nodes(node: &Shared) -> Vec<u64> {
     let routing = node.routing_table();
-    let place = routing.groups.get(&CONTROLLER);
-    place.into_iter().flat_map(|place| &place.nodes).map(|node| node.0).collect()
+    let placement = routing.groups.get(&CONTROLLER);
+    placement.into_iter().flat_map(|placement| &placement.nodes).map(|node| node.0).collect()
 }
 
 fn range((first, last): (Slot, Slot), group: GroupId) -> proto::SlotRange {
     proto::SlotRange { first: first.get().into(), last: last.get().into(), group: group.0 }
 }
 
-fn slot_move(found: &Move) -> proto::SlotMove {
-    let (phase, why) = match found.phase {
+fn slot_move(migration: &Move) -> proto::SlotMove {
+    let (phase, why) = match migration.phase {
         Phase::Planned => (proto::MovePhase::Planned, String::new()),
         Phase::Committed => (proto::MovePhase::Committed, String::new()),
         Phase::Cancelled { why } => (proto::MovePhase::Cancelled, why_text(why)),
     };
-    let from = found.from.map_or(GroupId(0), |from| from.id);
+    let from = migration.from.map_or(GroupId(0), |from| from.id);
     proto::SlotMove {
-        id: found.tag.id.0,
-        attempt: found.tag.attempt.0,
+        id: migration.tag.id.0,
+        attempt: migration.tag.attempt.0,
         from: from.0,
-        to: found.to.id.0,
-        ranges: found.slots.ranges().map(|one| range(one, from)).collect(),
+        to: migration.to.id.0,
+        ranges: migration.slots.ranges().map(|bounds| range(bounds, from)).collect(),
         phase: phase.into(),
         why,
-        part_of: found.part_of.0,
+        part_of: migration.part_of.0,
     }
 }
 
@@ -233,9 +235,11 @@ pub(crate) async fn reshape(
 ) -> Result<proto::ReshapeResponse, Status> {
     match change {
         Change::Join(join) => {
-            let now = overview(node).await?;
+            let state = overview(node).await?;
             let nodes = match join.nodes.is_empty() {
-                true => balance::choose(&now.configuration, &alive(&node.routing_table()), REPLICAS),
+                true => {
+                    balance::choose(&state.configuration, &alive(&node.routing_table()), REPLICAS)
+                }
                 false => known(node, &join.nodes).await?,
             };
             let op = Op::Join { groups: vec![(GroupId(join.group), nodes)] };
@@ -247,21 +251,22 @@ pub(crate) async fn reshape(
             done(decide(node, Op::Leave { groups: vec![group] }).await?)?;
             even_out(node, &loads(node).await).await
         }
-        Change::Move(wanted) => move_slots(node, &wanted).await,
+        Change::Move(target) => move_slots(node, &target).await,
         Change::Rebalance(_) => rebalance(node).await,
         Change::EnableSharding(_) => enable_sharding(node).await,
         Change::Cancel(cancel) => cancel_moves(node, &cancel.ids).await,
         Change::Forget(forgotten) => forget(node, NodeId(forgotten.node)).await,
         Change::AddNode(add) => {
             known(node, &[add.node]).await?;
-            let plan =
-                |now: &Overview, nodes: &[NodeId]| Ok(balance::spread(&now.configuration, nodes));
+            let plan = |state: &Overview, nodes: &[NodeId]| {
+                Ok(balance::spread(&state.configuration, nodes))
+            };
             set_placement(node, plan).await
         }
         Change::Drain(drain) => {
-            let leaver = NodeId(drain.node);
-            set_placement(node, |now, nodes| {
-                balance::drain(&now.configuration, leaver, nodes).map_err(|group| {
+            let drained = NodeId(drain.node);
+            set_placement(node, |state, nodes| {
+                balance::drain(&state.configuration, drained, nodes).map_err(|group| {
                     refused(format!(
                         "no other node can take the replica of group {group}: each has one\n\
                          hint: start another node with --join first"
@@ -277,14 +282,14 @@ pub(crate) async fn reshape(
 async fn forget(node: &Shared, id: NodeId) -> Result<proto::ReshapeResponse, Status> {
     let routing = node.routing_table();
     let Some((info, _)) = routing.nodes.get(&id) else {
-        let now = overview(node).await?.configuration;
-        if now.gone().iter().any(|(gone, _)| *gone == id) {
-            return Ok(changed(now.epoch(), [], []));
+        let state = overview(node).await?.configuration;
+        if state.gone().iter().any(|(gone, _)| *gone == id) {
+            return Ok(changed(state.epoch(), [], []));
         }
         let message = format!("there is no node {id}");
         return Err(Failure::not_applied(FailureCode::NotFound, message).into());
     };
-    if routing.groups.get(&CONTROLLER).is_some_and(|place| place.nodes.contains(&id)) {
+    if routing.groups.get(&CONTROLLER).is_some_and(|placement| placement.nodes.contains(&id)) {
         let message = format!("node {id} has a replica of the controller: drain it first");
         return Err(Failure::may_retry(FailureCode::Conflict, message).into());
     }
@@ -313,18 +318,18 @@ fn alive(routing: &RoutingTable) -> Vec<NodeId> {
 }
 
 /// Returns the given nodes once all are live, waiting briefly for any that has just started.
-async fn known(node: &Shared, wanted: &[u64]) -> Result<Vec<NodeId>, Status> {
+async fn known(node: &Shared, requested: &[u64]) -> Result<Vec<NodeId>, Status> {
     let deadline = tokio::time::Instant::now() + ALIVE_TIMEOUT;
-    let wanted: Vec<NodeId> = wanted.iter().copied().map(NodeId).collect();
+    let requested: Vec<NodeId> = requested.iter().copied().map(NodeId).collect();
     let missing = || {
         let alive = alive(&node.routing_table());
-        wanted.iter().copied().find(|node| !alive.contains(node))
+        requested.iter().copied().find(|node| !alive.contains(node))
     };
     while missing().is_some() && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(ALIVE_POLL).await;
     }
     match missing() {
-        None => Ok(wanted),
+        None => Ok(requested),
         Some(missing) => Err(Failure::not_applied(
             FailureCode::NotFound,
             format!(
@@ -363,10 +368,10 @@ fn done(reply: Reply) -> Result<Epoch, Status> {
 
 async fn move_slots(
     node: &Shared,
-    wanted: &proto::MoveSlots,
+    request: &proto::MoveSlots,
 ) -> Result<proto::ReshapeResponse, Status> {
-    let (mut slots, to) = (Vec::new(), GroupId(wanted.to));
-    for range in &wanted.ranges {
+    let (mut slots, to) = (Vec::new(), GroupId(request.to));
+    for range in &request.ranges {
         let slot = |number: u32| {
             let slot = u16::try_from(number).ok().and_then(Slot::new);
             slot.ok_or_else(|| invalid(format!("invalid slot {number}: must be 0 to 16383")))
@@ -374,9 +379,9 @@ async fn move_slots(
         slots.extend(SlotSet::range(slot(range.first)?, slot(range.last)?).iter());
     }
     let slots: SlotSet = slots.into_iter().collect();
-    let now = overview(node).await?;
+    let state = overview(node).await?;
     // Skip the slots that the target already owns. The rest need one migration per current owner.
-    let configuration = &now.configuration;
+    let configuration = &state.configuration;
     let owners = configuration.groups().map(|(id, _)| Some(id)).chain([None]);
     let parts: Vec<(SlotSet, GroupId)> = owners
         .filter(|owner| *owner != Some(to))
@@ -418,9 +423,9 @@ fn again(reply: Reply) -> Status {
 async fn rebalance(node: &Shared) -> Result<proto::ReshapeResponse, Status> {
     let loads = loads(node).await;
     let opened = even_out(node, &loads).await?;
-    set_placement(node, |now, nodes| {
-        let up = nodes.iter().copied().collect();
-        Ok(balance::lead_by_work(&now.configuration, now.moves.iter(), &up, &loads))
+    set_placement(node, |state, nodes| {
+        let live = nodes.iter().copied().collect();
+        Ok(balance::lead_by_work(&state.configuration, state.moves.iter(), &live, &loads))
     })
     .await?;
     Ok(opened)
@@ -434,14 +439,14 @@ async fn loads(node: &Shared) -> Loads {
 }
 
 async fn even_out(node: &Shared, loads: &Loads) -> Result<proto::ReshapeResponse, Status> {
-    let mut decisions = 0;
+    let mut attempts = 0;
     loop {
-        let now = overview(node).await?;
-        let plan = balance::plan(&now.configuration, now.moves.iter(), loads);
-        let opened = open_moves(node, now.configuration.epoch(), &plan).await;
-        decisions += 1;
+        let state = overview(node).await?;
+        let plan = balance::plan(&state.configuration, state.moves.iter(), loads);
+        let opened = open_moves(node, state.configuration.epoch(), &plan).await;
+        attempts += 1;
         match opened {
-            Err(status) if decisions < DECISIONS_MAX && may_retry(&status) => {}
+            Err(status) if attempts < DECISIONS_MAX && may_retry(&status) => {}
             opened => return opened,
         }
     }
@@ -455,12 +460,12 @@ fn may_retry(status: &Status) -> bool {
 
 /// Cancels the given migrations, except for parts that have already committed.
 async fn cancel_moves(node: &Shared, ids: &[u64]) -> Result<proto::ReshapeResponse, Status> {
-    let now = overview(node).await?;
-    let open = now.moves.iter().filter(|found| ids.contains(&found.part_of.0));
+    let state = overview(node).await?;
+    let open = state.moves.iter().filter(|migration| ids.contains(&migration.part_of.0));
     let mut cancelled = Vec::new();
-    let mut epoch = now.configuration.epoch();
-    for found in open.filter(|found| found.phase == Phase::Planned) {
-        let (tag, then, why) = (found.tag, Then::Cancel, Why::Asked);
+    let mut epoch = state.configuration.epoch();
+    for migration in open.filter(|migration| migration.phase == Phase::Planned) {
+        let (tag, then, why) = (migration.tag, Then::Cancel, Why::Asked);
         // If the move was committed meanwhile, the controller refuses the abort, as it should.
         if let Reply::Done { epoch: after } = decide(node, Op::Abort { tag, then, why }).await? {
             epoch = after;
@@ -475,12 +480,12 @@ async fn set_placement(
     node: &Shared,
     plan: impl Fn(&Overview, &[NodeId]) -> Result<Wishes, Status>,
 ) -> Result<proto::ReshapeResponse, Status> {
-    let now = overview(node).await?;
-    let placements = plan(&now, &alive(&node.routing_table()))?;
-    let mut epoch = now.configuration.epoch();
+    let state = overview(node).await?;
+    let placements = plan(&state, &alive(&node.routing_table()))?;
+    let mut epoch = state.configuration.epoch();
     let mut groups = Vec::new();
     for (id, nodes) in placements {
-        let Some(entry) = now.configuration.group(id) else { continue };
+        let Some(entry) = state.configuration.group(id) else { continue };
         let group = GroupRef { id, joined: entry.joined };
         let instead_of = entry.nodes.clone();
         epoch = done(decide(node, Op::Want { group, instead_of, nodes }).await?)?;

@@ -52,30 +52,30 @@ pub(crate) async fn run(
 ) {
     let mut log_at = Instant::now() + LOG_INTERVAL;
     while !lost.is_empty() {
-        let mut still = Vec::new();
-        let mut why = String::new();
-        for one in lost {
+        let mut remaining = Vec::new();
+        let mut last_error = String::new();
+        for replica in lost {
             let fetched = tokio::select! {
-                fetched = fetch(&node, &security, &dir, &one) => fetched,
+                fetched = fetch(&node, &security, &dir, &replica) => fetched,
                 _ = stop.changed() => return,
             };
             match fetched {
                 Ok(meta) => {
-                    info!(group = %one.group, id = %meta.id, "lost state fetched from peer");
-                    node.events.send(Input::Adopt(Box::new(Adopted { lost: one, meta })));
+                    info!(group = %replica.group, id = %meta.id, "lost state fetched from peer");
+                    node.events.send(Input::Adopt(Box::new(Adopted { lost: replica, meta })));
                 }
                 Err(reason) => {
-                    why = format!("group {}: {reason}", one.group);
-                    still.push(one);
+                    last_error = format!("group {}: {reason}", replica.group);
+                    remaining.push(replica);
                 }
             }
         }
-        lost = still;
+        lost = remaining;
         if !lost.is_empty() && log_at <= Instant::now() {
             log_at = Instant::now() + LOG_INTERVAL;
             error!(
                 groups = lost.len(),
-                why,
+                last_error,
                 "replicas without state are waiting for a snapshot from a peer, and do not \
                     serve"
             );
@@ -97,14 +97,14 @@ async fn fetch(
     let (sender, report) = oneshot::channel();
     node.events.send(Input::Status(sender));
     let report = report.await.map_err(|_| "the node is stopping")?;
-    let mut why = "no other node is known".to_owned();
+    let mut last_error = "no other node is known".to_owned();
     for (peer, _) in report.nodes.iter().filter(|(info, _)| info.id != node.id) {
         match fetch_from(security, dir, lost, peer).await {
             Ok(meta) => return Ok(meta),
-            Err(reason) => why = format!("node {}: {reason}", peer.id),
+            Err(reason) => last_error = format!("node {}: {reason}", peer.id),
         }
     }
-    Err(why)
+    Err(last_error)
 }
 
 async fn fetch_from(
@@ -126,15 +126,15 @@ async fn fetch_from(
     };
     let mut staged: Option<SnapshotReceiver<RealDisk>> = None;
     loop {
-        let answer = read(&mut client, request).await?;
-        let meta = meta_of(&answer).ok_or("malformed response")?;
+        let response = read(&mut client, request).await?;
+        let meta = meta_of(&response).ok_or("malformed response")?;
         if !lost.takes(&meta) {
             return Err(
                 "its snapshot is too old, or from another generation of the group".to_owned()
             );
         }
         // Pin the remaining requests to this snapshot.
-        (request.term, request.index) = (answer.term, answer.index);
+        (request.term, request.index) = (response.term, response.index);
         let (group, dir) = (lost.group, dir.to_path_buf());
         // Keep file I/O off the event loop's thread.
         let written = tokio::task::spawn_blocking(move || {
@@ -144,8 +144,8 @@ async fn fetch_from(
                     .receive(group, meta.clone())
                     .map_err(|error| error.to_string())?,
             };
-            let at = receiver.offset();
-            receiver.write_chunk(at, &answer.data).map_err(|error| error.to_string())?;
+            let offset = receiver.offset();
+            receiver.write_chunk(offset, &response.data).map_err(|error| error.to_string())?;
             match receiver.is_complete() {
                 true => receiver.finish().map(Err),
                 false => Ok(Ok(receiver)),
@@ -171,30 +171,34 @@ async fn read(
     request: ReadStateRequest,
 ) -> Result<ReadStateResponse, String> {
     match tokio::time::timeout(PART_TIMEOUT, client.read_state(request)).await {
-        Ok(Ok(answer)) => Ok(answer.into_inner()),
+        Ok(Ok(response)) => Ok(response.into_inner()),
         Ok(Err(status)) => Err(status.message().to_owned()),
         Err(_) => Err("request timed out".to_owned()),
     }
 }
 
-fn meta_of(answer: &ReadStateResponse) -> Option<SnapshotMeta> {
+fn meta_of(response: &ReadStateResponse) -> Option<SnapshotMeta> {
     let members = |list: &[StateMember]| {
-        let member = |one: &StateMember| {
-            Member::new(NodeId(one.node), Incarnation(one.incarnation), ReplicaId(one.replica))
+        let convert = |member: &StateMember| {
+            Member::new(
+                NodeId(member.node),
+                Incarnation(member.incarnation),
+                ReplicaId(member.replica),
+            )
         };
-        list.iter().map(member).collect()
+        list.iter().map(convert).collect()
     };
     let membership = Membership {
-        voters: members(&answer.voters),
-        outgoing: members(&answer.outgoing),
-        learners: members(&answer.learners),
+        voters: members(&response.voters),
+        outgoing: members(&response.outgoing),
+        learners: members(&response.learners),
     };
-    let hash: [u8; 16] = answer.hash.as_ref().try_into().ok()?;
+    let hash: [u8; 16] = response.hash.as_ref().try_into().ok()?;
     Some(SnapshotMeta {
-        id: LogId::new(Term(answer.term), Index(answer.index)),
+        id: LogId::new(Term(response.term), Index(response.index)),
         membership: Arc::new(membership),
-        membership_id: LogId::new(Term(answer.membership_term), Index(answer.membership_index)),
-        bytes: answer.bytes,
+        membership_id: LogId::new(Term(response.membership_term), Index(response.membership_index)),
+        bytes: response.bytes,
         hash: u128::from_be_bytes(hash),
     })
 }
@@ -212,10 +216,10 @@ impl SnapshotServer {
         request: ReadStateRequest,
     ) -> Result<ReadStateResponse, Status> {
         let group = GroupId(request.group);
-        let (dir, asked) = (dir.join("snapshots"), request);
-        let found = tokio::task::spawn_blocking(move || part(&dir, group, &asked)).await;
-        match found.map_err(|error| Status::internal(error.to_string()))? {
-            Ok(Some(answer)) => Ok(answer),
+        let (dir, chunk_request) = (dir.join("snapshots"), request);
+        let result = tokio::task::spawn_blocking(move || part(&dir, group, &chunk_request)).await;
+        match result.map_err(|error| Status::internal(error.to_string()))? {
+            Ok(Some(response)) => Ok(response),
             Ok(None) => {
                 self.ask_for_snapshot(node, group);
                 let message = "a snapshot is being built; try again";
@@ -229,10 +233,10 @@ impl SnapshotServer {
     }
 
     fn ask_for_snapshot(&self, node: &Shared, group: GroupId) {
-        let mut asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last_build = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        if asked.get(&group).is_none_or(|at| now.duration_since(*at) >= BUILD_EVERY) {
-            asked.insert(group, now);
+        if last_build.get(&group).is_none_or(|at| now.duration_since(*at) >= BUILD_EVERY) {
+            last_build.insert(group, now);
             node.events.send(Input::BuildSnapshot { group });
         }
     }
@@ -256,12 +260,12 @@ fn part(
     let data = reader.read_chunk(request.offset, max).map_err(|error| error.to_string())?;
     let meta = reader.meta();
     let members = |list: &[Member]| {
-        let member = |one: &Member| StateMember {
-            node: one.node.0,
-            incarnation: one.incarnation.0,
-            replica: one.replica.0,
+        let convert = |member: &Member| StateMember {
+            node: member.node.0,
+            incarnation: member.incarnation.0,
+            replica: member.replica.0,
         };
-        list.iter().map(member).collect()
+        list.iter().map(convert).collect()
     };
     Ok(Some(ReadStateResponse {
         term: meta.id.term.0,

@@ -22,28 +22,32 @@ impl Advertised {
     /// Computes the advertised addresses of a node that listens on `addresses`.
     pub(crate) fn of(settings: &Settings, addresses: &Addresses) -> Self {
         let resp = Some(addresses.resp).filter(|resp| resp.port() != 0);
-        let told = |own, address| advertised(settings, addresses, own, address);
+        let advertise =
+            |port_override, address| advertised(settings, addresses, port_override, address);
         Self {
-            resp: resp.map(|resp| told(None, resp)).unwrap_or_default(),
-            resp_tls: addresses.resp_tls.map(|tls| told(None, tls)).unwrap_or_default(),
-            grpc: told(settings.advertise_grpc.as_ref(), addresses.grpc),
-            http: told(settings.advertise_http.as_ref(), addresses.http),
+            resp: resp.map(|resp| advertise(None, resp)).unwrap_or_default(),
+            resp_tls: addresses.resp_tls.map(|tls| advertise(None, tls)).unwrap_or_default(),
+            grpc: advertise(settings.advertise_grpc.as_ref(), addresses.grpc),
+            http: advertise(settings.advertise_http.as_ref(), addresses.http),
         }
     }
 }
 
-/// Returns the advertised address of the listener on `address`. `own` is that port's override
-/// setting.
+/// Returns the advertised address of the listener on `address`. `port_override` is that port's
+/// override setting.
 pub(crate) fn advertised(
     settings: &Settings,
     addresses: &Addresses,
-    own: Option<&String>,
+    port_override: Option<&String>,
     address: SocketAddr,
 ) -> String {
     let resp = Some(addresses.resp).filter(|resp| resp.port() != 0);
     let first = resp.or(addresses.resp_tls).map_or(0, |first| first.port());
-    let (host, port) = match (own.map(|own| parts(own)), settings.advertise.as_deref().map(parts)) {
-        (Some(own), _) => own,
+    let (host, port) = match (
+        port_override.map(|port_override| parts(port_override)),
+        settings.advertise.as_deref().map(parts),
+    ) {
+        (Some(port_override), _) => port_override,
         // Ports that are mapped as a block keep their relative offsets.
         (None, Some((host, port))) => {
             let shift = i32::from(address.port()) - i32::from(first);
@@ -61,9 +65,9 @@ pub(crate) fn advertised(
 
 /// Splits `HOST`, `HOST:PORT`, `[V6]:PORT` or a bare IPv6 address into host and port.
 pub(crate) fn parts(text: &str) -> (&str, Option<u16>) {
-    let bare = |host: &str| host.parse::<IpAddr>().is_ok();
+    let is_bare_ip = |host: &str| host.parse::<IpAddr>().is_ok();
     let (host, port) = match text.rsplit_once(':') {
-        Some((host, port)) if !bare(text) => (host, port.parse().ok()),
+        Some((host, port)) if !is_bare_ip(text) => (host, port.parse().ok()),
         _ => (text, None),
     };
     (host.trim_start_matches('[').trim_end_matches(']'), port)
@@ -96,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_told_what_is_advertised() {
+    fn advertise_overrides_listen_addresses() {
         assert_eq!(told(&settings(None)), ["0.0.0.0:7001", "0.0.0.0:7101", "0.0.0.0:7201"]);
         assert_eq!(
             told(&settings(Some("a.example"))),
@@ -107,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn mapped_ports_keep_their_distance_unless_they_are_named() {
+    fn mapped_ports_keep_relative_offsets() {
         let mut settings = settings(Some("10.0.0.9:17001"));
         assert_eq!(told(&settings), ["10.0.0.9:17001", "10.0.0.9:17101", "10.0.0.9:17201"]);
         settings.advertise_grpc = Some("10.0.0.9:4000".to_owned());
@@ -116,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_clients_that_are_off_are_not_told() {
+    fn disabled_ports_are_not_advertised() {
         let address = |text: &str| text.parse().expect("an address");
         let mut addresses = Addresses {
             resp: address("0.0.0.0:0"),
@@ -124,8 +128,15 @@ mod tests {
             grpc: address("10.0.0.1:7501"),
             http: address("10.0.0.1:7601"),
         };
-        let told = Advertised::of(&settings(Some("a:1000")), &addresses);
-        assert_eq!((&*told.resp, &*told.resp_tls, &*told.grpc), ("", "a:1000", "a:1100"));
+        let advertised_addresses = Advertised::of(&settings(Some("a:1000")), &addresses);
+        assert_eq!(
+            (
+                &*advertised_addresses.resp,
+                &*advertised_addresses.resp_tls,
+                &*advertised_addresses.grpc
+            ),
+            ("", "a:1000", "a:1100")
+        );
         addresses.resp_tls = None;
         assert_eq!(Advertised::of(&settings(None), &addresses).resp_tls, "");
     }

@@ -3,7 +3,7 @@
 /// Parses a size with a Redis unit, such as `8mb`.
 pub(crate) fn memory(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
-    let digits = text.find(|one: char| !one.is_ascii_digit()).unwrap_or(text.len());
+    let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let unit: u64 = match &text[digits..] {
         "" | "b" => 1,
         "k" => 1_000,

@@ -37,15 +37,15 @@ impl Descriptors {
     fn of(limit: usize, resp: usize, grpc: usize) -> Self {
         let files = (limit / FILES_PART).clamp(FILES_MIN, FILES_MAX);
         let tables = files * 2 / 5;
-        let left = limit.saturating_sub(files);
+        let remaining = limit.saturating_sub(files);
         let http = HTTP_CONNECTIONS_MAX;
-        if resp.saturating_add(grpc).saturating_add(http) <= left {
-            return Self { tables, resp, resp_max: left - grpc - http, grpc, http };
+        if resp.saturating_add(grpc).saturating_add(http) <= remaining {
+            return Self { tables, resp, resp_max: remaining - grpc - http, grpc, http };
         }
-        let share = |wanted: usize, part: usize| wanted.min(part.max(CONNECTIONS_MIN));
-        let http = share(http, left / 16);
-        let grpc = share(grpc, left / 4);
-        let resp_max = left.saturating_sub(http + grpc).max(CONNECTIONS_MIN);
+        let share = |configured: usize, cap: usize| configured.min(cap.max(CONNECTIONS_MIN));
+        let http = share(http, remaining / 16);
+        let grpc = share(grpc, remaining / 4);
+        let resp_max = remaining.saturating_sub(http + grpc).max(CONNECTIONS_MIN);
         Self { tables, resp: resp.min(resp_max), resp_max, grpc, http }
     }
 
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_high_limit_lowers_nothing() {
+    fn high_limit_keeps_configured_values() {
         let shares = Descriptors::of(1 << 20, 10_000, 4096);
         assert_eq!(
             (shares.resp, shares.grpc, shares.http, shares.tables),
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_get_what_files_leave() {
+    fn connections_get_remaining_descriptors() {
         for limit in [256, 300, 1024, 4096, 10_000, 14_000, 16_000] {
             let shares = Descriptors::of(limit, 10_000, 4096);
             let Descriptors { tables, resp, grpc, http, .. } = shares;
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn every_port_has_some_however_low_the_limit_is() {
+    fn low_limit_keeps_minimum_per_port() {
         let shares = Descriptors::of(16, 10_000, 4096);
         assert_eq!((shares.resp, shares.grpc, shares.http), (8, 8, 8));
     }

@@ -38,20 +38,20 @@ pub(crate) struct Listeners {
 impl Listeners {
     pub(crate) async fn bind(settings: &Settings) -> Result<Self, StartError> {
         let bind = async |address: SocketAddr| {
-            let what = format!("the address {address}");
-            let is_taken = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
-            retry_while_in_use(&what, is_taken, || listen(address))
+            let resource = format!("the address {address}");
+            let is_in_use = |error: &std::io::Error| error.kind() == ErrorKind::AddrInUse;
+            retry_while_in_use(&resource, is_in_use, || listen(address))
                 .await
                 .map_err(|source| StartError::Bind { address, source })
         };
-        let bind_some = async |address: Option<SocketAddr>| match address {
+        let bind_optional = async |address: Option<SocketAddr>| match address {
             Some(address) => bind(address).await.map(Some),
             None => Ok(None),
         };
-        let resp = bind_some(Some(settings.resp).filter(|_| settings.resp_plain)).await?;
-        let resp_tls = bind_some(settings.resp_tls).await?;
+        let resp = bind_optional(Some(settings.resp).filter(|_| settings.resp_plain)).await?;
+        let resp_tls = bind_optional(settings.resp_tls).await?;
         let [plain, tls] = settings.cluster_ports();
-        let cluster = [bind_some(plain).await?, bind_some(tls).await?];
+        let cluster = [bind_optional(plain).await?, bind_optional(tls).await?];
         let http = bind(settings.http).await?;
         let grpc = bind(settings.grpc).await?.into_std().map_err(StartError::Listener)?;
         Ok(Self { resp, resp_tls, cluster, grpc, http })
@@ -63,13 +63,14 @@ impl Listeners {
     }
 
     pub(crate) fn addresses(&self) -> Result<Addresses, StartError> {
-        let of = |listener: &TcpListener| listener.local_addr().map_err(StartError::Listener);
-        let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
+        let local_address =
+            |listener: &TcpListener| listener.local_addr().map_err(StartError::Listener);
+        let disabled = SocketAddr::from(([0, 0, 0, 0], 0));
         Ok(Addresses {
-            resp: self.resp.as_ref().map_or(Ok(nowhere), of)?,
-            resp_tls: self.resp_tls.as_ref().map(of).transpose()?,
+            resp: self.resp.as_ref().map_or(Ok(disabled), local_address)?,
+            resp_tls: self.resp_tls.as_ref().map(local_address).transpose()?,
             grpc: self.grpc.local_addr().map_err(StartError::Listener)?,
-            http: of(&self.http)?,
+            http: local_address(&self.http)?,
         })
     }
 }

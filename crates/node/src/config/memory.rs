@@ -43,8 +43,8 @@ pub(crate) struct Budgets {
 
 impl Budgets {
     pub(crate) fn of(memory: u64) -> Self {
-        let left = memory.max(MEMORY_MIN) - PROGRAM_BYTES;
-        let parts = |count: u64| left / PARTS * count;
+        let available = memory.max(MEMORY_MIN) - PROGRAM_BYTES;
+        let parts = |count: u64| available / PARTS * count;
         Self {
             memory,
             overlay: parts(4),
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_shares_together_are_within_the_bound() {
+    fn shares_fit_within_limit() {
         for memory in [72 << 20, 100 << 20, 512 << 20, 4 << 30, 1 << 40] {
             let budgets = Budgets::of(memory);
             let Budgets { overlay, rows, blocks, log_cache, uncommitted, .. } = budgets;
@@ -152,20 +152,20 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_lowered_but_an_entry_always_fits() {
+    fn lowered_limits_still_fit_one_entry() {
         let mut settings = Settings::new(kontiki_types::NodeId(1), "dir".into(), 0);
-        let given = settings.clone();
+        let original = settings.clone();
         Budgets::of(64 << 30).bound(&mut settings);
-        assert_eq!(settings.raft.unapplied_bytes_max, given.raft.unapplied_bytes_max);
+        assert_eq!(settings.raft.unapplied_bytes_max, original.raft.unapplied_bytes_max);
         Budgets::of(16 << 20).bound(&mut settings);
         let entry = settings.entry_bytes_max;
         assert_eq!(settings.raft.unapplied_bytes_max, 2 * entry);
         assert!(settings.raft.snapshot_chunk_bytes >= 64 << 10);
-        assert!(settings.raft.log_cache_bytes < given.raft.log_cache_bytes);
+        assert!(settings.raft.log_cache_bytes < original.raft.log_cache_bytes);
     }
 
     #[test]
-    fn caches_give_way_and_come_back() {
+    fn caches_shrink_and_regrow() {
         assert_eq!(next_percent(100, 90, 100), 100);
         assert_eq!(next_percent(100, 101, 100), 90);
         assert_eq!(next_percent(90, 95, 100), 90);

@@ -58,8 +58,8 @@ pub struct RaftLimits {
 
 impl Default for RaftLimits {
     fn default() -> Self {
-        let nobody = Member::new(NodeId(0), Incarnation(0), ReplicaId(0));
-        let config = Config::new(nobody);
+        let placeholder = Member::new(NodeId(0), Incarnation(0), ReplicaId(0));
+        let config = Config::new(placeholder);
         Self {
             election_timeout: config.election_timeout,
             heartbeat: config.heartbeat,

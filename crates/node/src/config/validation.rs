@@ -12,20 +12,20 @@ impl Settings {
     /// addresses require a password and a secret, and remote peers require a routable advertised
     /// address.
     pub fn refusal(&self) -> Option<String> {
-        if let Some(refusal) = unreachable(self) {
-            return Some(refusal);
+        if let Some(error) = unreachable(self) {
+            return Some(error);
         }
         if self.insecure {
             return None;
         }
-        let beyond = |address: &SocketAddr| !address.ip().is_loopback();
+        let is_exposed = |address: &SocketAddr| !address.ip().is_loopback();
         let plain = Some(self.resp).filter(|_| self.resp_plain);
         // A port that requires client certificates needs no password.
         let is_open = self.client_certificates != ClientCertificates::Required;
         let [cluster, cluster_tls] = self.cluster_ports();
         let open =
             [plain, cluster, self.resp_tls.filter(|_| is_open), cluster_tls.filter(|_| is_open)];
-        if let Some(open) = open.into_iter().flatten().find(beyond)
+        if let Some(open) = open.into_iter().flatten().find(is_exposed)
             && self.security.password.is_none()
         {
             return Some(format!(
@@ -35,7 +35,7 @@ impl Settings {
         }
         let secured = self.security.secret.is_some()
             || self.security.tls.as_ref().is_some_and(|tls| tls.peer_certificates);
-        if beyond(&self.grpc) && !(secured && self.security.password.is_some()) {
+        if is_exposed(&self.grpc) && !(secured && self.security.password.is_some()) {
             return Some(format!(
                 "{} is beyond loopback and {}\n\
                  hint: set both requirepass and cluster-secret (or mutual TLS), or --insecure",
@@ -50,8 +50,8 @@ impl Settings {
 /// Returns an error message if the node has remote peers but would advertise a wildcard address
 /// such as `0.0.0.0`.
 fn unreachable(settings: &Settings) -> Option<String> {
-    let is_told = settings.advertise.is_some() || settings.advertise_grpc.is_some();
-    if is_told || !settings.grpc.ip().is_unspecified() {
+    let is_advertised = settings.advertise.is_some() || settings.advertise_grpc.is_some();
+    if is_advertised || !settings.grpc.ip().is_unspecified() {
         return None;
     }
     let peers = settings.peers.iter().map(|(_, address)| address);
@@ -59,9 +59,9 @@ fn unreachable(settings: &Settings) -> Option<String> {
         Membership::Join(address) => Some(address),
         _ => None,
     };
-    let elsewhere = peers.chain(joined).find(|address| !is_here(parts(address).0))?;
+    let remote = peers.chain(joined).find(|address| !is_here(parts(address).0))?;
     Some(format!(
-        "the node listens on the wildcard address {}, which {elsewhere} cannot connect to\n\
+        "the node listens on the wildcard address {}, which {remote} cannot connect to\n\
          hint: set `advertise` to the name or address of this host",
         settings.grpc
     ))
@@ -69,8 +69,8 @@ fn unreachable(settings: &Settings) -> Option<String> {
 
 /// Returns whether the host is certainly local.
 fn is_here(host: &str) -> bool {
-    let is_own = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
-    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_own)
+    let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
+    host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_local)
 }
 
 #[cfg(test)]
@@ -87,14 +87,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_port_beyond_loopback_needs_a_password() {
+    fn exposed_cluster_port_requires_password() {
         let mut settings = Settings::new(NodeId(1), "dir".into(), 7000);
         settings.resp_cluster = "0.0.0.0:7161".parse().ok();
         assert!(settings.refusal().expect("refused").contains("0.0.0.0:7161"));
     }
 
     #[test]
-    fn all_interfaces_are_no_address_for_other_hosts() {
+    fn wildcard_address_requires_advertise() {
         let with_peer = |advertise, peer: &str| {
             let mut settings = settings(advertise);
             settings.peers = vec![(NodeId(2), peer.to_owned())];
@@ -103,8 +103,8 @@ mod tests {
         assert!(with_peer(None, "10.0.0.2:7101").expect("refused").contains("`advertise`"));
         assert!(with_peer(None, "node2:7101").is_some());
         assert_eq!(with_peer(Some("node1"), "node2:7101"), None);
-        for here in ["127.0.0.1:7102", "localhost:7102", "[::1]:7102"] {
-            assert_eq!(with_peer(None, here), None, "{here}");
+        for local in ["127.0.0.1:7102", "localhost:7102", "[::1]:7102"] {
+            assert_eq!(with_peer(None, local), None, "{local}");
         }
         let mut joining = settings(None);
         joining.membership = Membership::Join("10.0.0.2:7101".to_owned());

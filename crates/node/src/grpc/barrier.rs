@@ -44,17 +44,17 @@ impl KvService {
         }
         let client = self.0.client_id(1 << 63 | self.0.registry.number());
         let client_id = client.to_bytes().to_vec().into();
-        let mut resting = Resting { client_id, groups: Vec::new(), epoch: routing.epoch().0 };
+        let mut barrier = Resting { client_id, groups: Vec::new(), epoch: routing.epoch().0 };
         for (group, key) in routing.key_in_each_group(barrier_key) {
             match self.rest(client, group, key).await {
-                Ok(group) => resting.groups.push(group),
+                Ok(group) => barrier.groups.push(group),
                 Err(error) => {
-                    self.release_barrier(resting).await?;
+                    self.release_barrier(barrier).await?;
                     return Err(error);
                 }
             }
         }
-        Ok(resting)
+        Ok(barrier)
     }
 
     /// Locks a group's barrier key, and waits for its other transactions to finish.
@@ -65,7 +65,7 @@ impl KvService {
         key: Bytes,
     ) -> Result<RestingGroup, Status> {
         let id = name(client, group);
-        let hold = TxnStep::Hold {
+        let prepare = TxnStep::Hold {
             id,
             home: Slot::of(&key),
             deadline: self.deadline(),
@@ -75,10 +75,10 @@ impl KvService {
             frees: true,
             stamp: None,
         };
-        self.step(id, group, hold).await?;
+        self.step(id, group, prepare).await?;
         for _ in 0..POLLS_MAX {
-            let held = self.unsettled(group).await?.held;
-            if held.iter().all(|(other, _)| *other == id) {
+            let locks = self.unsettled(group).await?.held;
+            if locks.iter().all(|(other, _)| *other == id) {
                 return Ok(RestingGroup { group: group.0, key });
             }
             tokio::time::sleep(PAUSE).await;
@@ -96,15 +96,15 @@ impl KvService {
         let client = client.map_err(|_| invalid("client_id must have 20 bytes"))?;
         let mut lasted = true;
         for RestingGroup { group, .. } in &groups {
-            let (group, held) = (GroupId(*group), self.unsettled(GroupId(*group)).await?.held);
-            lasted &= held.iter().any(|(id, _)| *id == name(client, group));
+            let (group, locks) = (GroupId(*group), self.unsettled(GroupId(*group)).await?.held);
+            lasted &= locks.iter().any(|(id, _)| *id == name(client, group));
         }
-        let own = self.0.client_id(1 << 63 | self.0.registry.number());
+        let releaser = self.0.client_id(1 << 63 | self.0.registry.number());
         for RestingGroup { group, key } in groups {
             let id = name(client, GroupId(group));
             let step = TxnStep::Release { id, keys: vec![(key, None)], record: None };
             // If this fails, the group releases the lock on its own.
-            drop(self.step(name(own, GroupId(group)), GroupId(group), step).await);
+            drop(self.step(name(releaser, GroupId(group)), GroupId(group), step).await);
         }
         Ok(EndRestResponse { lasted })
     }
@@ -118,9 +118,14 @@ impl KvService {
         LogTime(self.0.log_time().0.saturating_add(RETENTION_MILLIS))
     }
 
-    /// Proposes a transaction step to a group, with `by` as its one-time request id.
-    async fn step(&self, by: TxnId, group: GroupId, step: TxnStep) -> Result<Reply, Status> {
-        let TxnId { client, seq } = by;
+    /// Proposes a transaction step to a group, under a one-time request id.
+    async fn step(
+        &self,
+        request_id: TxnId,
+        group: GroupId,
+        step: TxnStep,
+    ) -> Result<Reply, Status> {
+        let TxnId { client, seq } = request_id;
         let write = Write::Joint { step: Box::new(step) };
         let mut command = Vec::new();
         write.encode(&mut command);

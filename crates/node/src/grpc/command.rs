@@ -24,8 +24,9 @@ impl KvService {
         if args.is_empty() {
             return Err(invalid("the command has no name"));
         }
-        let choice = session.as_ref().map_or(0, |stamp| hash64(stamp.seq, &stamp.client_id));
-        let command = native_command(choice, &args, &*self.0).map_err(refused)?;
+        let seed =
+            session.as_ref().map_or(0, |request_id| hash64(request_id.seq, &request_id.client_id));
+        let command = native_command(seed, &args, &*self.0).map_err(refused)?;
         let is_read = matches!(command, Parsed::Read(_));
         let reply = match command {
             Parsed::Write(write) => self.write(session, write).await?,
@@ -60,9 +61,9 @@ impl KvService {
 
 fn wire(reply: Reply) -> CommandReply {
     use command_reply::Reply as Wire;
-    let all =
+    let to_list =
         |replies: Vec<Reply>| CommandReplies { replies: replies.into_iter().map(wire).collect() };
-    let in_turns = |pairs: Vec<(Reply, Reply)>| {
+    let interleave = |pairs: Vec<(Reply, Reply)>| {
         pairs.into_iter().flat_map(|(name, value)| [name, value]).collect()
     };
     let reply = match reply {
@@ -76,12 +77,12 @@ fn wire(reply: Reply) -> CommandReply {
         | Reply::Decimal(text) => Some(Wire::Text(text)),
         Reply::Integer(number) => Some(Wire::Integer(number)),
         Reply::Double(number) => Some(Wire::Number(number)),
-        Reply::Boolean(truth) => Some(Wire::Truth(truth)),
-        Reply::Array(replies) | Reply::Set(replies) => Some(Wire::List(all(replies))),
-        Reply::Map(pairs) | Reply::Keyed(pairs) => Some(Wire::Map(all(in_turns(pairs)))),
+        Reply::Boolean(flag) => Some(Wire::Truth(flag)),
+        Reply::Array(replies) | Reply::Set(replies) => Some(Wire::List(to_list(replies))),
+        Reply::Map(pairs) | Reply::Keyed(pairs) => Some(Wire::Map(to_list(interleave(pairs)))),
         Reply::Pairs(pairs) => {
             let pairs = pairs.into_iter().map(|(name, value)| Reply::Array(vec![name, value]));
-            Some(Wire::List(all(pairs.collect())))
+            Some(Wire::List(to_list(pairs.collect())))
         }
         Reply::Error(line) => Some(Wire::Error(line)),
     };

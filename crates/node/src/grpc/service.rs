@@ -13,7 +13,10 @@ use kontiki_net::proto::kv_server::Kv;
 use kontiki_net::proto::{self, op};
 use kontiki_net::{Failure as NetFailure, FailureCode, KeyForm};
 use kontiki_replica::host::{Clock, Topology};
-use kontiki_replica::{Answer, Ask, Caller, CrossSlot, FIRST_GROUP, Failure, RETENTION_MILLIS, Request, RoutingTable, SessionWrite, StampedWrite, Target};
+use kontiki_replica::{
+    Answer, Ask, Caller, CrossSlot, FIRST_GROUP, Failure, RETENTION_MILLIS, Request, RoutingTable,
+    SessionWrite, StampedWrite, Target,
+};
 use kontiki_types::{ClientId, GroupId, LogTime, Seq, Slot};
 use tokio::sync::oneshot;
 use tonic::{Response, Status};
@@ -48,22 +51,22 @@ impl KvService {
     }
 
     /// Drives a cross-group transaction to completion.
-    async fn joint(self, write: Write, stamp: RequestId) -> Result<Reply, Status> {
+    async fn joint(self, write: Write, request_id: RequestId) -> Result<Reply, Status> {
         let log_time = self.0.log_time().0;
         let session = self.0.client_id(1 << 63 | self.0.registry.number());
         let limits = self.0.settings.connection_limits();
         let mut requests = Vec::new();
-        let write = (write, stamp);
-        let mut joint = StampedWrite::begin(session, write, limits, &*self.0, &mut requests);
+        let write = (write, request_id);
+        let mut txn = StampedWrite::begin(session, write, limits, &*self.0, &mut requests);
         loop {
-            if let Some(answer) = joint.result() {
+            if let Some(answer) = txn.result() {
                 return reply_of(answer, log_time);
             }
             let Some(Request { ticket, to, ask }) = requests.pop() else {
                 return Err(unexpected());
             };
             let answer = self.answer(to, ask).await?;
-            joint.answer(ticket, answer, &*self.0, &mut requests);
+            txn.answer(ticket, answer, &*self.0, &mut requests);
         }
     }
 
@@ -115,8 +118,8 @@ impl KvService {
         }
         self.0.await_topology().await.map_err(told)?;
         let laggard = self.0.routing_table().laggard;
-        if let Some(refusal) = laggard.and_then(|laggard| laggard.refusal(write.level())) {
-            return Err(invalid(&refusal));
+        if let Some(error) = laggard.and_then(|laggard| laggard.refusal(write.level())) {
+            return Err(invalid(&error));
         }
         let mut command = Vec::new();
         write.encode(&mut command);
@@ -130,8 +133,8 @@ impl KvService {
         }
         let routing = self.0.routing_table();
         let to = StampedWrite::target(&write, &routing);
-        let is_wide = routing.is_sharded() && !matches!(to, Some(Target::Slot(_)));
-        if is_wide && self.0.settings.cross_slot == CrossSlot::Refuse {
+        let spans_slots = routing.is_sharded() && !matches!(to, Some(Target::Slot(_)));
+        if spans_slots && self.0.settings.cross_slot == CrossSlot::Refuse {
             return Err(invalid(CROSS_SLOT));
         }
         let (client, seq) = (ClientId::from_bytes(&id), Seq(session.seq));
@@ -143,14 +146,14 @@ impl KvService {
             after: None,
             // In a single-group store, older releases may look for the completion record in that
             // slot.
-            slot: if is_wide { write.home_slot() } else { write.slot().unwrap_or_default() },
+            slot: if spans_slots { write.home_slot() } else { write.slot().unwrap_or_default() },
             command: command.into(),
         };
         let Some(to) = to else {
-            let (stamp, native) = (RequestId::of(&request), Self(Arc::clone(&self.0)));
+            let (request_id, service) = (RequestId::of(&request), Self(Arc::clone(&self.0)));
             // Spawn a task, so that the transaction releases its locks even if the client
             // disconnects.
-            let task = tokio::spawn(native.joint(write, stamp));
+            let task = tokio::spawn(service.joint(write, request_id));
             return task.await.unwrap_or_else(|_| Err(unexpected()));
         };
         let proposal = Proposal::write(LogTime(0), request).to_bytes();
@@ -402,32 +405,33 @@ impl KvService {
         // Follow each set or append with a read of the resulting version.
         let commands = ops.iter().flat_map(|op| match op {
             op::Op::Get(get) => vec![version_of(get.key.clone())],
-            op::Op::Set(it) => {
-                let (key, expires) = (it.key.clone(), it.expires_at_ms);
-                let kind = u8::try_from(it.kind).unwrap_or_default();
-                let write = KeyRow::unpacked(&key, kind, &it.value, expires);
-                let write = write.unwrap_or_else(|| set(key, it.value.clone(), expires));
-                vec![Parsed::Write(write), version_of(it.key.clone())]
+            op::Op::Set(args) => {
+                let (key, expires) = (args.key.clone(), args.expires_at_ms);
+                let kind = u8::try_from(args.kind).unwrap_or_default();
+                let write = KeyRow::unpacked(&key, kind, &args.value, expires);
+                let write = write.unwrap_or_else(|| set(key, args.value.clone(), expires));
+                vec![Parsed::Write(write), version_of(args.key.clone())]
             }
-            op::Op::Append(it) => vec![
-                Append { key: it.key.clone(), value: it.value.clone() }.into(),
-                version_of(it.key.clone()),
+            op::Op::Append(args) => vec![
+                Append { key: args.key.clone(), value: args.value.clone() }.into(),
+                version_of(args.key.clone()),
             ],
-            op::Op::Delete(it) => vec![Del { keys: vec![it.key.clone()] }.into()],
+            op::Op::Delete(args) => vec![Del { keys: vec![args.key.clone()] }.into()],
         });
         let Some(replies) = self.transaction(session, compare, commands.collect()).await? else {
             return Ok(None);
         };
-        // As in MULTI, one failed operation does not undo the others, so "not applied" would be false.
-        let mut at = 0;
+        // As in MULTI, one failed operation does not undo the others, so "not applied" would be
+        // false.
+        let mut index = 0;
         for (nth, op) in ops.iter().enumerate() {
             let is_write = matches!(op, op::Op::Set(_) | op::Op::Append(_));
-            if let Some(Reply::Error(line)) = replies.get(at).filter(|_| is_write) {
+            if let Some(Reply::Error(line)) = replies.get(index).filter(|_| is_write) {
                 let line = String::from_utf8_lossy(line);
                 let message = format!("operation {nth} failed, and the others took effect: {line}");
                 return Err(NetFailure::unknown(FailureCode::Invalid, message).into());
             }
-            at += 1 + usize::from(is_write);
+            index += 1 + usize::from(is_write);
         }
         let mut replies = replies.into_iter();
         let mut next = || replies.next().unwrap_or(Reply::Nil);
@@ -462,7 +466,7 @@ impl KvService {
 /// Returns the maximal slot ranges that have the same leader.
 fn routes(routing: &RoutingTable) -> Vec<proto::Route> {
     let runs: Vec<_> = match &routing.configuration {
-        Some(known) => known.runs().collect(),
+        Some(configuration) => configuration.runs().collect(),
         None => vec![(Slot::default(), Slot::LAST, Some(FIRST_GROUP))],
     };
     let mut routes: Vec<proto::Route> = Vec::new();
@@ -553,8 +557,8 @@ fn check_keys(ops: &[proto::Op]) -> Result<(), Status> {
 }
 
 /// Returns the status for the error reply to a request that was not executed.
-pub(crate) fn refused(refusal: Reply) -> Status {
-    match refusal {
+pub(crate) fn refused(error: Reply) -> Status {
+    match error {
         Reply::Error(line) => invalid(&String::from_utf8_lossy(&line)),
         _ => unexpected(),
     }

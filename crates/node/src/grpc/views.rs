@@ -7,8 +7,8 @@ use bytes::Bytes;
 use kontiki_kv::{KeyRow, Kind};
 use kontiki_net::proto::{self, Element, KeyAndValue};
 use kontiki_net::{Failure, FailureCode};
-use kontiki_replica::host::{Entropy, Topology};
 use kontiki_replica::FIRST_GROUP;
+use kontiki_replica::host::{Entropy, Topology};
 use kontiki_types::{Epoch, GroupId, LogTime, SYSTEM_DATABASE, split_key};
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -36,7 +36,7 @@ impl KvService {
         let routing = self.0.routing_table();
         let groups: Vec<u32> = match &routing.configuration {
             None => vec![FIRST_GROUP.0],
-            Some(known) => known.groups().map(|(id, _)| id.0).collect(),
+            Some(configuration) => configuration.groups().map(|(id, _)| id.0).collect(),
         };
         let group = match request.group {
             0 => groups.first().copied().unwrap_or(FIRST_GROUP.0),
@@ -50,8 +50,8 @@ impl KvService {
         if !self.0.views.has_room() {
             return Err(too_many());
         }
-        let (taken, epoch) = self.take_view(GroupId(group)).await?;
-        let keys = blocking(taken.open).await?;
+        let (pending, epoch) = self.take_view(GroupId(group)).await?;
+        let keys = blocking(pending.open).await?;
         let (view, applied_index, count) = (self.0.random(), keys.applied(), keys.keys());
         if !self.0.views.enter(view, keys) {
             return Err(too_many());
@@ -73,21 +73,23 @@ impl KvService {
         for _ in 0..MIGRATION_RETRIES {
             // The view must include every write acknowledged before this call.
             self.catch_up(group).await?;
-            let (sender, taken) = oneshot::channel();
+            let (sender, pending) = oneshot::channel();
             self.0.events.send(Input::TakeView { group, taken: sender });
-            let taken: PendingView = taken.await.map_err(|_| {
+            let pending: PendingView = pending.await.map_err(|_| {
                 let message = "the node has no replica of the group, or cannot take a view of it";
                 Status::from(Failure::may_retry(FailureCode::NoLeader, message))
             })?;
             let routing = self.0.routing_table();
-            let is_settled = match (&taken.served, &routing.configuration) {
-                (Some(served), Some(known)) => *served == known.slots_of(Some(group)),
+            let matches_configuration = match (&pending.served, &routing.configuration) {
+                (Some(served), Some(configuration)) => {
+                    *served == configuration.slots_of(Some(group))
+                }
                 // An unsharded group serves every slot.
                 (None, None) => true,
                 _ => false,
             };
-            if is_settled {
-                return Ok((taken, routing.epoch()));
+            if matches_configuration {
+                return Ok((pending, routing.epoch()));
             }
             tokio::time::sleep(MIGRATION_RETRY_DELAY).await;
         }
@@ -95,8 +97,8 @@ impl KvService {
         Err(Failure::may_retry(FailureCode::Conflict, message).into())
     }
 
-    pub(crate) fn view(&self, number: u64) -> Result<Arc<dyn Keys>, Status> {
-        self.0.views.get(number).ok_or_else(|| {
+    pub(crate) fn view(&self, id: u64) -> Result<Arc<dyn Keys>, Status> {
+        self.0.views.get(id).ok_or_else(|| {
             let message = "the view is gone: it was idle for a minute, or its node restarted";
             Failure::not_applied(FailureCode::NotFound, message).into()
         })
@@ -108,17 +110,17 @@ impl KvService {
         request: proto::ReadViewRequest,
     ) -> Result<proto::ReadViewResponse, Status> {
         let keys = self.view(request.view)?;
-        let in_elements = request.elements;
-        let any_kind = request.any_kind || in_elements;
+        let as_elements = request.elements;
+        let any_kind = request.any_kind || as_elements;
         let page = blocking(move || {
             let proto::ReadViewRequest { prefix, from, to, after, bytes_max, .. } = request;
             let bytes_max = u64::from(bytes_max.clamp(1, PAGE_BYTES_MAX));
             let page = keys.page(&prefix, (from, to), after.as_deref(), bytes_max, any_kind)?;
             // Only a backup reads rows in their stored form, and needs the users and functions.
-            let is_backup = any_kind && !in_elements;
+            let is_backup = any_kind && !as_elements;
             let is_wanted = |row: &KeyRow| is_backup || split_key(&row.key).0 != SYSTEM_DATABASE;
             let pairs: Result<Vec<_>, _> =
-                page.rows.into_iter().filter(is_wanted).map(|row| pair(row, in_elements)).collect();
+                page.rows.into_iter().filter(is_wanted).map(|row| pair(row, as_elements)).collect();
             let (looked_at, last) = (page.looked_at, page.last);
             Ok(proto::ReadViewResponse { pairs: pairs?, looked_at, last })
         });
@@ -138,11 +140,11 @@ impl KvService {
     }
 }
 
-fn pair(row: KeyRow, in_elements: bool) -> Result<KeyAndValue, kontiki_kv::MachineError> {
+fn pair(row: KeyRow, as_elements: bool) -> Result<KeyAndValue, kontiki_kv::MachineError> {
     let (kind, mut value) = row.packed();
     let expires_at_ms = row.expires.map_or(0, |at: LogTime| at.0);
     let mut elements = Vec::new();
-    if in_elements && row.kind != Kind::String {
+    if as_elements && row.kind != Kind::String {
         value = Bytes::new();
         elements = row.elements()?.into_iter().map(|parts| Element { parts }).collect();
     }

@@ -81,20 +81,29 @@ impl MigrationMetrics {
             freeze_seconds.clone(),
         );
         let attempts: Counter = metric!("move_attempts", "Slot migration attempts started");
-        let done: Counter = metric!("moves_done", "Slot migrations completed");
-        let given_up: Counter =
-            metric!("move_attempts_given_up", "Slot migration attempts aborted");
+        let completed: Counter = metric!("moves_done", "Slot migrations completed");
+        let aborted: Counter = metric!("move_attempts_given_up", "Slot migration attempts aborted");
         let bytes: Counter = metric!("move_bytes_sent", "Bytes sent by all slot migrations");
         let stages: Family<StageLabel, Gauge> = metric!(
             "move_stage",
             "1 for the current stage of each slot migration that this node drives"
         );
-        let bytes_of: Family<MoveLabel, Gauge> =
+        let bytes_by_id: Family<MoveLabel, Gauge> =
             metric!("move_sent_bytes", "Bytes sent by an active or recent slot migration");
-        let freeze_of: Family<MoveLabel, Gauge> =
+        let freeze_by_id: Family<MoveLabel, Gauge> =
             metric!("move_freeze_microseconds", "Cutover time of a recent slot migration");
         let sides = Mutex::default();
-        Self { attempts, done, given_up, bytes, freeze_seconds, stages, bytes_of, freeze_of, sides }
+        Self {
+            attempts,
+            done: completed,
+            given_up: aborted,
+            bytes,
+            freeze_seconds,
+            stages,
+            bytes_of: bytes_by_id,
+            freeze_of: freeze_by_id,
+            sides,
+        }
     }
 
     pub(crate) fn sent(&self, id: MoveId, bytes: u64) {
@@ -104,9 +113,9 @@ impl MigrationMetrics {
     }
 
     /// Records a migration's cutover time.
-    pub(crate) fn froze(&self, id: MoveId, time: Duration) {
-        self.freeze_seconds.observe(time.as_secs_f64());
-        let micros = i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
+    pub(crate) fn froze(&self, id: MoveId, duration: Duration) {
+        self.freeze_seconds.observe(duration.as_secs_f64());
+        let micros = i64::try_from(duration.as_micros()).unwrap_or(i64::MAX);
         self.freeze_of.get_or_create(&MoveLabel { id: id.0 }).set(micros);
     }
 
@@ -124,8 +133,8 @@ impl MigrationMetrics {
         } else if side == side_name(Side::Source) {
             sides.ended.retain(|ended| ended.id != id.0);
             sides.ended.push_back(MoveLabel { id: id.0 });
-            let too_many = sides.ended.len().saturating_sub(ENDED_SHOWN);
-            for old in sides.ended.drain(..too_many) {
+            let excess = sides.ended.len().saturating_sub(ENDED_SHOWN);
+            for old in sides.ended.drain(..excess) {
                 self.bytes_of.remove(&old);
                 self.freeze_of.remove(&old);
             }
@@ -140,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_side_is_at_one_stage_and_old_moves_go() {
+    fn tracks_stages_and_drops_old_series() {
         let mut registry = Registry::default();
         let metrics = MigrationMetrics::new(&mut registry);
         let page = || {

@@ -135,8 +135,8 @@ impl SlowEvents {
     }
 
     /// Records a latency event if it reaches the threshold.
-    pub(crate) fn sample(&self, kind: &'static str, took: Duration) {
-        let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+    pub(crate) fn sample(&self, kind: &'static str, latency: Duration) {
+        let millis = u64::try_from(latency.as_millis()).unwrap_or(u64::MAX);
         let threshold = self.threshold().cast_unsigned();
         if threshold == 0 || millis < threshold {
             return;
@@ -187,7 +187,7 @@ impl SlowEvents {
             _ => return error("ERR count should be greater than or equal to -1".to_owned()),
         };
         let log = lock(&self.log);
-        let shown =
+        let replies =
             log.entries.iter().take(count).map(|Entry { number: id, at, address, call }| {
                 Reply::Array(vec![
                     Reply::Integer(*id),
@@ -198,17 +198,17 @@ impl SlowEvents {
                     Reply::Bulk(call.name.clone().into()),
                 ])
             });
-        Reply::Array(shown.collect())
+        Reply::Array(replies.collect())
     }
 
     fn latest(&self) -> Reply {
         let kinds = lock(&self.kinds);
-        let shown = kinds.iter().filter_map(|(kind, samples)| {
+        let replies = kinds.iter().filter_map(|(kind, samples)| {
             let (at, millis) = samples.latest.back()?;
             let kind = Reply::Bulk(Bytes::from_static(kind.as_bytes()));
             Some(Reply::Array(vec![kind, number(*at), number(*millis), number(samples.longest)]))
         });
-        Reply::Array(shown.collect())
+        Reply::Array(replies.collect())
     }
 
     fn history(&self, event: &str) -> Reply {
@@ -274,10 +274,10 @@ impl Samples {
     /// Draws one column per recent sample, at a resolution of a third of a row.
     fn drawn(&self, event: &str) -> String {
         const COLUMNS: usize = 80;
-        let shown = self.latest.iter().skip(self.latest.len().saturating_sub(COLUMNS));
-        let shown: Vec<u64> = shown.map(|(_, millis)| *millis).collect();
-        let high = shown.iter().copied().max().unwrap_or(0);
-        let low = shown.iter().copied().min().unwrap_or(0);
+        let visible = self.latest.iter().skip(self.latest.len().saturating_sub(COLUMNS));
+        let visible: Vec<u64> = visible.map(|(_, millis)| *millis).collect();
+        let high = visible.iter().copied().max().unwrap_or(0);
+        let low = visible.iter().copied().min().unwrap_or(0);
         let mut text = format!(
             "{event} - high {high} ms, low {low} ms (all time high {} ms)\n{}\n",
             self.longest,
@@ -294,7 +294,7 @@ impl Samples {
                     _ => '|',
                 }
             };
-            let line: String = shown.iter().map(symbol).collect();
+            let line: String = visible.iter().map(symbol).collect();
             let _ = writeln!(text, "{}", line.trim_end());
         }
         text
@@ -305,13 +305,14 @@ fn histogram(names: &[Bytes], statistics: &Statistics) -> Reply {
     let bulk = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));
     // A command name also matches its subcommands.
     let is_wanted = |name: &str, command: &str| {
-        let is = |wanted: &Bytes, name: &str| wanted.eq_ignore_ascii_case(name.as_bytes());
-        names.is_empty() || names.iter().any(|wanted| is(wanted, name) || is(wanted, command))
+        let is_match = |wanted: &Bytes, name: &str| wanted.eq_ignore_ascii_case(name.as_bytes());
+        names.is_empty()
+            || names.iter().any(|wanted| is_match(wanted, name) || is_match(wanted, command))
     };
     let called = statistics
         .commands()
         .filter(|(entry, calls)| calls.calls() > 0 && is_wanted(entry.name, entry.command()));
-    let shown = called.map(|(entry, calls)| {
+    let replies = called.map(|(entry, calls)| {
         let times = calls.times().cumulative().into_iter();
         let times = times.map(|(micros, count)| (number(micros), number(count))).collect();
         let fields = vec![
@@ -320,7 +321,7 @@ fn histogram(names: &[Bytes], statistics: &Statistics) -> Reply {
         ];
         (bulk(entry.name), Reply::Map(fields))
     });
-    Reply::Map(shown.collect())
+    Reply::Map(replies.collect())
 }
 
 #[cfg(test)]
@@ -336,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_keeps_the_newest() {
+    fn slow_log_keeps_newest_entries() {
         let (events, statistics) = (SlowEvents::new(), Statistics::new());
         let answer = |line| events.answer(&args(line), &statistics);
         assert!(!events.was_called(&call("get", 9_999)));
@@ -349,8 +350,8 @@ mod tests {
             events.keep(SlowCall { micros, args, connection: 1, name }, "host:1".to_owned());
         }
         assert_eq!(answer("slowlog len"), Reply::Integer(3));
-        let Reply::Array(shown) = answer("slowlog get 1") else { panic!("no array") };
-        let [Reply::Array(fields)] = &shown[..] else { panic!("{shown:?}") };
+        let Reply::Array(replies) = answer("slowlog get 1") else { panic!("no array") };
+        let [Reply::Array(fields)] = &replies[..] else { panic!("{replies:?}") };
         assert_eq!(fields[0], Reply::Integer(4));
         assert_eq!(fields[2], Reply::Integer(4));
         let request = args("get k").into_iter().map(Reply::Bulk).collect();
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_kept_from_the_threshold_on() {
+    fn latency_events_respect_threshold() {
         let (events, statistics) = (SlowEvents::new(), Statistics::new());
         let answer = |line| events.answer(&args(line), &statistics);
         events.sample(SYNC, Duration::from_secs(1));

@@ -42,15 +42,15 @@ impl Stages {
     pub(crate) fn new() -> (Self, StageFamily) {
         let buckets: fn() -> Histogram = || Histogram::new(exponential_buckets(0.000_01, 2.0, 20));
         let family = StageFamily::new_with_constructor(buckets);
-        let of = |stage| family.get_or_create(&StageLabel { stage }).clone();
+        let histogram = |stage| family.get_or_create(&StageLabel { stage }).clone();
         let stages = Self {
-            queue: of("queue"),
-            append: of("append"),
-            sync: of("sync"),
-            replicate: of("replicate"),
-            commit: of("commit"),
-            apply: of("apply"),
-            reply: of("reply"),
+            queue: histogram("queue"),
+            append: histogram("append"),
+            sync: histogram("sync"),
+            replicate: histogram("replicate"),
+            commit: histogram("commit"),
+            apply: histogram("apply"),
+            reply: histogram("reply"),
         };
         (stages, family)
     }
@@ -66,21 +66,23 @@ const BATCH_MAX: Duration = Duration::from_secs(30);
 
 impl StageTimer {
     pub(crate) fn begin(&mut self, group: GroupId, last: Index, now: Instant) {
-        if self.0.is_none_or(|(.., since)| now.since(since) > BATCH_MAX) {
+        if self.0.is_none_or(|(.., start)| now.since(start) > BATCH_MAX) {
             self.0 = Some((group, last, now));
         }
     }
 
     /// Records the timed batch's latency if `group` has completed it by reaching `upto`.
     pub(crate) fn end(&mut self, group: GroupId, upto: Index, now: Instant, stage: &Histogram) {
-        if let Some((_, _, since)) = self.0.take_if(|(of, last, _)| *of == group && *last <= upto) {
-            stage.observe(seconds(now.since(since)));
+        if let Some((_, _, start)) =
+            self.0.take_if(|(timed, last, _)| *timed == group && *last <= upto)
+        {
+            stage.observe(seconds(now.since(start)));
         }
     }
 
     /// Abandons the timed batch if it belongs to `group`.
     pub(crate) fn forget(&mut self, group: GroupId) {
-        self.0.take_if(|(of, ..)| *of == group);
+        self.0.take_if(|(timed, ..)| *timed == group);
     }
 
     /// Returns the timed batch's group.
@@ -89,8 +91,8 @@ impl StageTimer {
     }
 }
 
-pub(crate) fn seconds(time: Duration) -> f64 {
-    time.as_secs_f64()
+pub(crate) fn seconds(duration: Duration) -> f64 {
+    duration.as_secs_f64()
 }
 
 #[cfg(test)]
@@ -98,31 +100,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_batch_at_a_time_is_observed_once() {
+    fn timer_samples_one_batch_at_a_time() {
         let (stages, family) = Stages::new();
-        let mut underway = StageTimer::default();
+        let mut timer = StageTimer::default();
         let (group, other) = (GroupId(1), GroupId(2));
-        for (of, last) in [(group, 3), (group, 5), (other, 1)] {
-            underway.begin(of, Index(last), Instant(1_000));
+        for (id, last) in [(group, 3), (group, 5), (other, 1)] {
+            timer.begin(id, Index(last), Instant(1_000));
         }
-        underway.end(other, Index(9), Instant(2_000), &stages.commit);
-        underway.end(group, Index(2), Instant(2_000), &stages.commit);
-        underway.end(group, Index(7), Instant(3_000), &stages.commit);
-        underway.end(group, Index(7), Instant(9_000), &stages.commit);
-        assert_eq!(underway.group(), None);
-        underway.begin(other, Index(2), Instant(4_000));
-        underway.forget(group);
-        assert_eq!(underway.group(), Some(other));
-        underway.forget(other);
-        underway.end(other, Index(9), Instant(9_000), &stages.commit);
+        timer.end(other, Index(9), Instant(2_000), &stages.commit);
+        timer.end(group, Index(2), Instant(2_000), &stages.commit);
+        timer.end(group, Index(7), Instant(3_000), &stages.commit);
+        timer.end(group, Index(7), Instant(9_000), &stages.commit);
+        assert_eq!(timer.group(), None);
+        timer.begin(other, Index(2), Instant(4_000));
+        timer.forget(group);
+        assert_eq!(timer.group(), Some(other));
+        timer.forget(other);
+        timer.end(other, Index(9), Instant(9_000), &stages.commit);
         // A batch that never completes does not block sampling forever.
-        underway.begin(group, Index(9), Instant(0));
-        underway.begin(other, Index(1), Instant(0) + BATCH_MAX * 2);
-        assert_eq!(underway.group(), Some(other));
+        timer.begin(group, Index(9), Instant(0));
+        timer.begin(other, Index(1), Instant(0) + BATCH_MAX * 2);
+        assert_eq!(timer.group(), Some(other));
         let mut registry = prometheus_client::registry::Registry::default();
         registry.register("stage", "Stages", family);
         let mut text = String::new();
-        prometheus_client::encoding::text::encode(&mut text, &registry).expect("it is text");
+        prometheus_client::encoding::text::encode(&mut text, &registry).expect("encoding succeeds");
         assert!(text.contains("stage_sum{stage=\"commit\"} 0.002"), "{text}");
         assert!(text.contains("stage_count{stage=\"commit\"} 1"), "{text}");
     }

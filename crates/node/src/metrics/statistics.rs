@@ -73,8 +73,8 @@ fn read(counter: &AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
-fn add(counter: &AtomicU64, more: u64) {
-    counter.fetch_add(more, Ordering::Relaxed);
+fn add(counter: &AtomicU64, amount: u64) {
+    counter.fetch_add(amount, Ordering::Relaxed);
 }
 
 impl Statistics {
@@ -199,34 +199,35 @@ impl Statistics {
             rates.before = Some((now, self.totals()));
             return;
         };
-        let passed = now.since(at);
-        if passed < SAMPLE_EVERY {
+        let elapsed = now.since(at);
+        if elapsed < SAMPLE_EVERY {
             return;
         }
         let totals = self.totals();
         let rate = |before: u64, now: u64| {
-            let more = u128::from(now.saturating_sub(before)) * 1_000_000;
-            u64::try_from(more / passed.as_micros().max(1)).unwrap_or(u64::MAX)
+            let delta = u128::from(now.saturating_sub(before)) * 1_000_000;
+            u64::try_from(delta / elapsed.as_micros().max(1)).unwrap_or(u64::MAX)
         };
-        let place = rates.next;
-        rates.samples[place] = Totals {
+        let index = rates.next;
+        rates.samples[index] = Totals {
             commands: rate(before.commands, totals.commands),
             input_bytes: rate(before.input_bytes, totals.input_bytes),
             output_bytes: rate(before.output_bytes, totals.output_bytes),
         };
-        rates.next = (place + 1) % SAMPLES;
+        rates.next = (index + 1) % SAMPLES;
         rates.before = Some((now, totals));
     }
 
     /// Returns the recent commands and bytes per second.
     pub(crate) fn rates(&self) -> Totals {
         let rates = lock(&self.rates);
-        let mean =
-            |of: fn(&Totals) -> u64| rates.samples.iter().map(of).sum::<u64>() / SAMPLES as u64;
+        let mean = |field: fn(&Totals) -> u64| {
+            rates.samples.iter().map(field).sum::<u64>() / SAMPLES as u64
+        };
         Totals {
-            commands: mean(|one| one.commands),
-            input_bytes: mean(|one| one.input_bytes),
-            output_bytes: mean(|one| one.output_bytes),
+            commands: mean(|sample| sample.commands),
+            input_bytes: mean(|sample| sample.input_bytes),
+            output_bytes: mean(|sample| sample.output_bytes),
         }
     }
 
@@ -234,8 +235,8 @@ impl Statistics {
     pub(crate) fn reset(&self) {
         for calls in self.commands.iter().filter_map(OnceLock::get) {
             let numbers = [&calls.calls, &calls.micros, &calls.rejected, &calls.failed];
-            let all = numbers.into_iter().chain(&calls.times.0);
-            all.for_each(|number| number.store(0, Ordering::Relaxed));
+            let counters = numbers.into_iter().chain(&calls.times.0);
+            counters.for_each(|number| number.store(0, Ordering::Relaxed));
         }
         let numbers = [
             &self.error_replies,
@@ -256,9 +257,9 @@ impl Calls {
     /// Formats the value of the command's `INFO commandstats` line.
     pub(crate) fn line(&self) -> String {
         let (calls, micros) = (read(&self.calls), read(&self.micros));
-        let each = if calls == 0 { 0.0 } else { micros as f64 / calls as f64 };
+        let mean = if calls == 0 { 0.0 } else { micros as f64 / calls as f64 };
         format!(
-            "calls={calls},usec={micros},usec_per_call={each:.2},rejected_calls={},failed_calls={}",
+            "calls={calls},usec={micros},usec_per_call={mean:.2},rejected_calls={},failed_calls={}",
             read(&self.rejected),
             read(&self.failed)
         )
@@ -293,14 +294,14 @@ fn place(micros: u64) -> usize {
     if micros < EXACT as u64 {
         return micros as usize;
     }
-    let doubling = micros.ilog2();
-    let part = (micros >> (doubling - PARTS.ilog2())) as usize % PARTS;
-    EXACT + (doubling - EXACT.ilog2()) as usize * PARTS + part
+    let exponent = micros.ilog2();
+    let sub_bucket = (micros >> (exponent - PARTS.ilog2())) as usize % PARTS;
+    EXACT + (exponent - EXACT.ilog2()) as usize * PARTS + sub_bucket
 }
 
 /// Returns the upper bound of a bucket.
-fn longest(place: usize) -> u64 {
-    let Some(above) = place.checked_sub(EXACT) else { return place as u64 };
+fn longest(index: usize) -> u64 {
+    let Some(above) = index.checked_sub(EXACT) else { return index as u64 };
     let shift = above / PARTS + (EXACT / PARTS).ilog2() as usize;
     (((PARTS + above % PARTS + 1) as u64) << shift) - 1
 }
@@ -315,29 +316,29 @@ impl LatencyHistogram {
     /// Returns the given latency percentile, in microseconds.
     pub(crate) fn percentile(&self, percent: f64) -> u64 {
         let total: u64 = self.0.iter().map(read).sum();
-        let wanted = ((total as f64 * percent / 100.0).round() as u64).max(1);
+        let rank = ((total as f64 * percent / 100.0).round() as u64).max(1);
         let mut sum = 0;
-        let found = self.0.iter().position(|count| {
+        let bucket = self.0.iter().position(|count| {
             sum += read(count);
-            sum >= wanted
+            sum >= rank
         });
-        found.map_or(0, longest)
+        bucket.map_or(0, longest)
     }
 
     /// Returns the cumulative counts at powers of two of microseconds, omitting those where the
     /// count does not change.
     pub(crate) fn cumulative(&self) -> Vec<(u64, u64)> {
-        let (mut found, mut sum, mut next) = (Vec::new(), 0, 0);
+        let (mut counts, mut sum, mut next) = (Vec::new(), 0, 0);
         for power in 0..36 {
             let before = sum;
             let end = (place(1 << power) + 1).min(self.0.len());
             sum += self.0[next..end].iter().map(read).sum::<u64>();
             next = end;
             if sum > before {
-                found.push((1 << power, sum));
+                counts.push((1 << power, sum));
             }
         }
-        found
+        counts
     }
 }
 
@@ -353,16 +354,16 @@ mod tests {
     }
 
     #[test]
-    fn every_time_has_a_place_that_is_close_to_it() {
+    fn histogram_buckets_are_accurate() {
         for micros in (0..5000).chain((0..30).map(|power| (1 << 33) >> power)) {
-            let found = longest(place(micros));
-            assert!(found >= micros && found - micros <= micros / 16, "{micros}: {found}");
+            let bound = longest(place(micros));
+            assert!(bound >= micros && bound - micros <= micros / 16, "{micros}: {bound}");
             assert!((place(micros)..=place(micros) + 1).contains(&place(micros + 1)), "{micros}");
         }
     }
 
     #[test]
-    fn calls_refusals_and_failures_are_told_apart() {
+    fn counts_calls_rejections_and_failures() {
         let statistics = Statistics::new();
         for micros in 1..=100 {
             statistics.count(&call("get", micros));
@@ -370,8 +371,8 @@ mod tests {
         statistics.count(&Call { error: Some(b"WRONGTYPE x"), ..call("get", 50) });
         statistics.count(&Call { error: Some(b"ERR x"), is_rejected: true, ..call("get", 0) });
         statistics.count(&Call { error: Some(b"ERR unknown"), command: None, ..call("get", 0) });
-        let found: Vec<_> = statistics.commands().collect();
-        let [(entry, calls)] = found[..] else { panic!("{} commands", found.len()) };
+        let commands: Vec<_> = statistics.commands().collect();
+        let [(entry, calls)] = commands[..] else { panic!("{} commands", commands.len()) };
         assert_eq!(entry.name, "get");
         let line = "calls=101,usec=5100,usec_per_call=50.50,rejected_calls=1,failed_calls=1";
         assert_eq!(calls.line(), line);
@@ -388,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_averages_over_the_latest_samples() {
+    fn rates_average_recent_samples() {
         let statistics = Statistics::new();
         let mut now = Instant(0);
         for _ in 0..=SAMPLES {

@@ -38,16 +38,16 @@ pub(crate) fn called(settings: &Settings, addresses: &Addresses) -> Option<Strin
     if let Some(name) = settings.security.tls.as_ref().and_then(|tls| tls.server_name.clone()) {
         return Some(name);
     }
-    let told = Advertised::of(settings, addresses).grpc;
-    let (host, _) = told.rsplit_once(':')?;
+    let grpc = Advertised::of(settings, addresses).grpc;
+    let (host, _) = grpc.rsplit_once(':')?;
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    let is_nobody = host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
-    (!is_nobody).then(|| host.to_owned())
+    let is_wildcard = host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified());
+    (!is_wildcard).then(|| host.to_owned())
 }
 
 fn look(security: &LiveSecurity, name: Option<&str>, metrics: &Metrics) {
-    let now = security.now();
-    let Some(tls) = &now.tls else { return };
+    let current = security.now();
+    let Some(tls) = &current.tls else { return };
     let report = match tls.examine(name, SystemTime::now()) {
         Ok(report) => report,
         Err(error) => {

@@ -41,7 +41,7 @@ const CALLER_GONE: Duration = Duration::from_secs(60);
 const REMINDER_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The initial time for which a condition must stay clear to count as resolved. It backs off up to
-/// `CALM_MAX`.
+/// `HOLD_DOWN_MAX`.
 const CALM: Duration = Duration::from_secs(2);
 const CALM_MAX: Duration = Duration::from_secs(600);
 
@@ -67,14 +67,14 @@ enum Topic {
 }
 
 impl Topic {
-    fn begins(self, why: &str) -> String {
+    fn begins(self, reason: &str) -> String {
         match self {
-            Self::Keys => format!("some keys are unavailable through this node: {why}"),
-            Self::Clock => format!("this node's clock is {why} the clocks of most nodes"),
-            Self::Way(node) => format!("node {node} is unreachable: {why}"),
-            Self::RefusedBy(node) => format!("node {node} rejects this node: {why}"),
+            Self::Keys => format!("some keys are unavailable through this node: {reason}"),
+            Self::Clock => format!("this node's clock is {reason} the clocks of most nodes"),
+            Self::Way(node) => format!("node {node} is unreachable: {reason}"),
+            Self::RefusedBy(node) => format!("node {node} rejects this node: {reason}"),
             Self::Refused(node) => {
-                format!("rejecting a peer that claims to be node {node}: {why}")
+                format!("rejecting a peer that claims to be node {node}: {reason}")
             }
         }
     }
@@ -135,18 +135,18 @@ impl EventLog {
                 self.refused.remove(&node);
                 self.ends(Topic::Refused(node), now);
             }
-            PeerEvent::Disconnected(node, why) => {
-                self.begins(Topic::Way(node), why, PEER_GRACE, now);
+            PeerEvent::Disconnected(node, reason) => {
+                self.begins(Topic::Way(node), reason, PEER_GRACE, now);
             }
             PeerEvent::RemovedBy(..) => {}
-            PeerEvent::RefusedBy(node, why) => {
+            PeerEvent::RefusedBy(node, reason) => {
                 self.ends(Topic::Way(node), now);
-                self.begins(Topic::RefusedBy(node), why, Duration::ZERO, now);
+                self.begins(Topic::RefusedBy(node), reason, Duration::ZERO, now);
             }
-            PeerEvent::Refused(node, why) => {
+            PeerEvent::Refused(node, reason) => {
                 if self.refused.len() < CALLERS_MAX || self.refused.contains_key(&node) {
                     self.refused.insert(node, now);
-                    self.begins(Topic::Refused(node), why, Duration::ZERO, now);
+                    self.begins(Topic::Refused(node), reason, Duration::ZERO, now);
                 }
             }
         }
@@ -171,22 +171,22 @@ impl EventLog {
                 self.served_since.get_or_insert(now);
                 self.ends(Topic::Keys, now);
             }
-            Some(why) => {
+            Some(reason) => {
                 self.served_since = None;
                 let grace = if self.settled { UNSERVED_GRACE } else { START_GRACE };
-                self.begins(Topic::Keys, why.to_string(), grace, now);
+                self.begins(Topic::Keys, reason.to_string(), grace, now);
             }
         }
         match clock_ahead.filter(|ahead| ahead.unsigned_abs() >= CLOCK_MILLIS) {
             None => self.ends(Topic::Clock, now),
             Some(ahead) => {
                 let side = if ahead > 0 { "ahead of" } else { "behind" };
-                let why = format!("{} s {side}", ahead.unsigned_abs() / 1000);
-                self.begins(Topic::Clock, why, CLOCK_GRACE, now);
+                let reason = format!("{} s {side}", ahead.unsigned_abs() / 1000);
+                self.begins(Topic::Clock, reason, CLOCK_GRACE, now);
             }
         }
-        let gone = self.refused.iter().filter(|(_, last)| now.since(**last) >= CALLER_GONE);
-        for node in gone.map(|(node, _)| *node).collect::<Vec<_>>() {
+        let stale = self.refused.iter().filter(|(_, last)| now.since(**last) >= CALLER_GONE);
+        for node in stale.map(|(node, _)| *node).collect::<Vec<_>>() {
             self.refused.remove(&node);
             self.ends(Topic::Refused(node), now);
         }
@@ -195,7 +195,7 @@ impl EventLog {
         lines
     }
 
-    fn begins(&mut self, topic: Topic, why: String, grace: Duration, now: Instant) {
+    fn begins(&mut self, topic: Topic, reason: String, grace: Duration, now: Instant) {
         let condition = self.conditions.entry(topic).or_insert_with(|| Condition {
             why: String::new(),
             begun: now,
@@ -205,7 +205,7 @@ impl EventLog {
             away: Some(now),
             calm: CALM,
         });
-        (condition.why, condition.grace) = (why, grace);
+        (condition.why, condition.grace) = (reason, grace);
         if condition.away.take().is_some() {
             condition.times += 1;
             if condition.logged_at.is_none() {
@@ -223,25 +223,33 @@ impl EventLog {
     fn condition_lines(&mut self, now: Instant) -> Vec<String> {
         let mut lines = Vec::new();
         self.conditions.retain(|topic, condition| {
-            let Condition { why, begun, grace, logged_at, times, away, calm } = condition;
-            let lasted = |end: Instant| end.since(*begun).as_secs();
-            if let Some(away) = *away {
-                if logged_at.is_some() && now.since(away) >= *calm {
-                    let often = match *times {
+            let Condition {
+                why: reason,
+                begun: start,
+                grace,
+                logged_at,
+                times: occurrences,
+                away: cleared_at,
+                calm: hold_down,
+            } = condition;
+            let lasted = |end: Instant| end.since(*start).as_secs();
+            if let Some(cleared_at) = *cleared_at {
+                if logged_at.is_some() && now.since(cleared_at) >= *hold_down {
+                    let flaps = match *occurrences {
                         1 => String::new(),
-                        times => format!("; it flapped {times} times"),
+                        occurrences => format!("; it flapped {occurrences} times"),
                     };
-                    lines.push(format!("{}, after {} s{often}", topic.ends(), lasted(away)));
-                    (*logged_at, *times) = (None, 0);
-                    *calm = (*calm * 4).min(CALM_MAX);
+                    lines.push(format!("{}, after {} s{flaps}", topic.ends(), lasted(cleared_at)));
+                    (*logged_at, *occurrences) = (None, 0);
+                    *hold_down = (*hold_down * 4).min(CALM_MAX);
                 }
                 // Keep the entry for a while, to remember its backoff.
-                return now.since(away) < CALM_MAX;
+                return now.since(cleared_at) < CALM_MAX;
             }
             match *logged_at {
-                None if now.since(*begun) >= *grace => lines.push(topic.begins(why)),
+                None if now.since(*start) >= *grace => lines.push(topic.begins(reason)),
                 Some(last) if now.since(last) >= REMINDER_INTERVAL => {
-                    lines.push(format!("{}, for {} s", topic.begins(why), lasted(now)));
+                    lines.push(format!("{}, for {} s", topic.begins(reason), lasted(now)));
                 }
                 _ => return true,
             }
@@ -254,11 +262,12 @@ impl EventLog {
     /// Returns a single line that covers all leader changes since the last report.
     fn leader_change_line(&mut self, routing: &RoutingTable, now: Instant) -> Option<String> {
         self.settled |= self.served_since.is_some_and(|since| now.since(since) >= SETTLED_AFTER);
-        for (&group, place) in &routing.groups {
-            let Some(leader) = place.leader else { continue };
-            let before = self.leaders.insert(group, leader);
-            if let Some(before) = before.filter(|before| *before != leader && self.settled) {
-                self.elected.entry(group).or_insert(before);
+        for (&group, placement) in &routing.groups {
+            let Some(leader) = placement.leader else { continue };
+            let previous = self.leaders.insert(group, leader);
+            if let Some(previous) = previous.filter(|previous| *previous != leader && self.settled)
+            {
+                self.elected.entry(group).or_insert(previous);
             }
         }
         if now < self.elections_not_before {
@@ -266,22 +275,22 @@ impl EventLog {
         }
         // Skip groups whose previous leader is back.
         let leaders = &self.leaders;
-        self.elected.retain(|group, before| leaders.get(group) != Some(before));
+        self.elected.retain(|group, previous| leaders.get(group) != Some(previous));
         if self.elected.is_empty() {
             return None;
         }
         // Back off while leaders keep changing.
-        let is_calm = now.since(self.elections_not_before) >= CALM_MAX;
-        self.elections_pause = match is_calm {
+        let is_stable = now.since(self.elections_not_before) >= CALM_MAX;
+        self.elections_pause = match is_stable {
             true => CALM,
             false => (self.elections_pause * 2).clamp(CALM, CALM_MAX),
         };
         self.elections_not_before = now + self.elections_pause;
         let elected = std::mem::take(&mut self.elected);
         let leader = |group| self.leaders.get(group).copied().unwrap_or_default();
-        if let [(group, before)] = elected.iter().collect::<Vec<_>>()[..] {
+        if let [(group, previous)] = elected.iter().collect::<Vec<_>>()[..] {
             return Some(format!(
-                "leader changed: node {} leads group {group}, previously node {before}",
+                "leader changed: node {} leads group {group}, previously node {previous}",
                 leader(group)
             ));
         }
@@ -300,13 +309,13 @@ pub(crate) fn report_peer_events(node: Arc<Shared>) -> impl Fn(PeerEvent) + Send
         match &event {
             PeerEvent::Connected(node) => info!(%node, "connected to peer"),
             PeerEvent::Accepted(node) => info!(%node, "peer connected"),
-            PeerEvent::Disconnected(node, why) => info!(%node, why, "no connection to peer"),
-            PeerEvent::RefusedBy(node, why) => info!(%node, why, "rejected by peer"),
-            PeerEvent::RemovedBy(peer, why) => {
-                warn!(%peer, why, "this node was removed from the cluster");
+            PeerEvent::Disconnected(node, reason) => info!(%node, reason, "no connection to peer"),
+            PeerEvent::RefusedBy(node, reason) => info!(%node, reason, "rejected by peer"),
+            PeerEvent::RemovedBy(peer, reason) => {
+                warn!(%peer, reason, "this node was removed from the cluster");
                 node.dismiss();
             }
-            PeerEvent::Refused(node, why) => info!(%node, why, "peer rejected"),
+            PeerEvent::Refused(node, reason) => info!(%node, reason, "peer rejected"),
         }
         node.events.send(Input::Peer(event));
     }

@@ -52,8 +52,8 @@ pub(crate) async fn serve(
     let stopped = async move {
         let _ = stop.changed().await;
     };
-    let callers = Callers(HttpListener::new(listener, connections_max));
-    if let Err(error) = axum::serve(callers, routes).with_graceful_shutdown(stopped).await {
+    let axum_listener = Callers(HttpListener::new(listener, connections_max));
+    if let Err(error) = axum::serve(axum_listener, routes).with_graceful_shutdown(stopped).await {
         warn!(%error, "HTTP server failed");
     }
 }
@@ -62,8 +62,8 @@ async fn metrics(State(node): State<Arc<Shared>>) -> impl IntoResponse {
     let (open, ..) = node.registry.counts();
     node.metrics.connections.set(open as i64);
     node.metrics.keys.set(node.keys().keys.cast_signed());
-    let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-    ([(header::CONTENT_TYPE, kind)], node.metrics.text(&storage_metrics::text(&node)))
+    let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+    ([(header::CONTENT_TYPE, content_type)], node.metrics.text(&storage_metrics::text(&node)))
 }
 
 /// Handles `/readyz`. The node is ready if it is not shutting down, and has recently been in
@@ -77,6 +77,6 @@ async fn ready(State(node): State<Arc<Shared>>) -> impl IntoResponse {
             (StatusCode::SERVICE_UNAVAILABLE, "the slot map is not known yet\n".to_owned())
         }
         None => (StatusCode::OK, "ready\n".to_owned()),
-        Some(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")),
+        Some(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
     }
 }

@@ -35,12 +35,12 @@ const SECTIONS: [(&str, &str, bool); 13] = [
 
 /// Renders the requested sections, given in lower case, or the default ones if there are none.
 pub(crate) fn text(node: &Shared, mode: RedisMode, sections: &[String]) -> String {
-    let asks = |wanted: &str| sections.iter().any(|name| name == wanted);
-    let every = asks("all") || asks("everything");
-    let defaults = sections.is_empty() || asks("default");
+    let is_requested = |wanted: &str| sections.iter().any(|name| name == wanted);
+    let all = is_requested("all") || is_requested("everything");
+    let defaults = sections.is_empty() || is_requested("default");
     let mut text = String::new();
     for (section, title, is_default) in SECTIONS {
-        if every || (defaults && is_default) || asks(section) {
+        if all || (defaults && is_default) || is_requested(section) {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
@@ -183,7 +183,7 @@ fn persistence(node: &Shared) -> Vec<String> {
 
 fn stats(node: &Shared) -> Vec<String> {
     let statistics = &node.metrics.statistics;
-    let (_, accepted, refused) = node.registry.counts();
+    let (_, accepted, rejected) = node.registry.counts();
     let (totals, rates) = (statistics.totals(), statistics.rates());
     let kilobytes = |bytes: u64| bytes as f64 / 1024.0;
     let lookups = statistics.lookups();
@@ -197,7 +197,7 @@ fn stats(node: &Shared) -> Vec<String> {
         format!("total_net_output_bytes:{}", totals.output_bytes),
         format!("instantaneous_input_kbps:{:.2}", kilobytes(rates.input_bytes)),
         format!("instantaneous_output_kbps:{:.2}", kilobytes(rates.output_bytes)),
-        format!("rejected_connections:{refused}"),
+        format!("rejected_connections:{rejected}"),
         format!("expired_keys:{}", statistics.expired()),
         format!("evicted_keys:{}", statistics.evicted()),
         "evicted_clients:0".to_owned(),
@@ -218,7 +218,8 @@ fn stats(node: &Shared) -> Vec<String> {
 
 fn replication(node: &Shared) -> Vec<String> {
     let view = &node.view;
-    let leads = node.routing_table().data_groups().any(|(_, place)| place.leader == Some(node.id));
+    let leads =
+        node.routing_table().data_groups().any(|(_, placement)| placement.leader == Some(node.id));
     vec![
         // Every node accepts reads and writes, so clients see each as a master.
         "role:master".to_owned(),
@@ -244,21 +245,21 @@ fn latencies(statistics: &Statistics) -> Vec<String> {
 
 fn keyspace(counts: KeyCounts, node: &Shared) -> Vec<String> {
     let KeyCounts { keys, expiring, others, .. } = counts;
-    let of_others = others.iter().fold(DatabaseKeys::default(), |sum, one| sum.and(*one));
-    let keys = keys.saturating_sub(of_others.keys);
+    let other_totals = others.iter().fold(DatabaseKeys::default(), |sum, db| sum.and(*db));
+    let keys = keys.saturating_sub(other_totals.keys);
     let expiring = match expiring {
         // The expiring keys are still being counted.
         None => String::new(),
         Some(all) => {
             let ttl = all.mean_ttl(node.log_time()).unwrap_or(0);
-            format!(",expires={},avg_ttl={ttl}", all.keys.saturating_sub(of_others.expiring))
+            format!(",expires={},avg_ttl={ttl}", all.keys.saturating_sub(other_totals.expiring))
         }
     };
     let first = (keys > 0).then(|| format!("db0:keys={keys}{expiring}"));
     let others = others[..usize::from(DATABASES)].iter().enumerate();
-    let others = others.filter(|(_, one)| one.keys > 0).map(|(at, one)| {
+    let others = others.filter(|(_, db)| db.keys > 0).map(|(index, db)| {
         // The mean TTL is not tracked for these databases.
-        format!("db{at}:keys={},expires={},avg_ttl=0", one.keys, one.expiring)
+        format!("db{index}:keys={},expires={},avg_ttl=0", db.keys, db.expiring)
     });
     first.into_iter().chain(others).collect()
 }
@@ -277,8 +278,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_have_the_largest_unit_that_fits() {
-        let shown = [0, 1023, 1024, 984_304, 25_276_125_184].map(human);
-        assert_eq!(shown, ["0B", "1023B", "1.00K", "961.23K", "23.54G"]);
+    fn human_size_uses_largest_unit() {
+        let formatted = [0, 1023, 1024, 984_304, 25_276_125_184].map(human);
+        assert_eq!(formatted, ["0B", "1023B", "1.00K", "961.23K", "23.54G"]);
     }
 }

@@ -37,22 +37,22 @@ impl StartClock {
 
     /// Reports the stage durations once all threads are running, and returns the tracker of the
     /// remaining milestones.
-    pub(crate) fn runs(mut self, metrics: &StartMetrics, replicas: Replicas) -> Starting {
+    pub(crate) fn runs(mut self, metrics: &StartMetrics, replay: Replicas) -> Starting {
         self.done("threads");
-        for (stage, took) in &self.stages {
-            metrics.show(stage, *took);
-            info!(stage, millis = millis(*took), "startup stage completed");
+        for (stage, elapsed) in &self.stages {
+            metrics.show(stage, *elapsed);
+            info!(stage, millis = millis(*elapsed), "startup stage completed");
         }
-        let took = self.begun.elapsed();
-        metrics.show("listening", took);
-        let Replicas { last, entries } = replicas;
-        info!(millis = millis(took), groups = last.len(), entries, "node started");
+        let elapsed = self.begun.elapsed();
+        metrics.show("listening", elapsed);
+        let Replicas { last, entries } = replay;
+        info!(millis = millis(elapsed), groups = last.len(), entries, "node started");
         Starting { begun: self.begun, last, entries, led: false, applied: false, served: false }
     }
 }
 
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The log replay that a node faces at startup.
@@ -78,11 +78,11 @@ impl Starting {
     /// Reports newly reached milestones. Returns whether all have been reached.
     pub(crate) fn look(&mut self, core: &Core, node: &Shared) -> bool {
         let metrics = &node.metrics.start;
-        let took = self.begun.elapsed();
+        let elapsed = self.begun.elapsed();
         if !self.led && node.view.serving.load(Ordering::Relaxed) == 1 {
             self.led = true;
-            metrics.show("led", took);
-            info!(millis = millis(took), "all group leaders are known");
+            metrics.show("led", elapsed);
+            info!(millis = millis(elapsed), "all group leaders are known");
         }
         if !self.applied {
             self.last.retain(|&group, last| {
@@ -90,14 +90,14 @@ impl Starting {
             });
             if self.last.is_empty() {
                 self.applied = true;
-                metrics.show("applied", took);
-                info!(millis = millis(took), entries = self.entries, "log replay completed");
+                metrics.show("applied", elapsed);
+                info!(millis = millis(elapsed), entries = self.entries, "log replay completed");
             }
         }
         if !self.served && node.metrics.queries.get() > 0 {
             self.served = true;
-            metrics.show("served", took);
-            info!(millis = millis(took), "first read served");
+            metrics.show("served", elapsed);
+            info!(millis = millis(elapsed), "first read served");
         }
         self.served && self.led && self.applied
     }

@@ -78,8 +78,8 @@ impl Page {
     }
 
     /// Writes a ratio, which is 0 if the denominator is 0.
-    fn ratio(&mut self, name: &str, part: u64, whole: u64) {
-        let value = if whole == 0 { 0.0 } else { part as f64 / whole as f64 };
+    fn ratio(&mut self, name: &str, numerator: u64, denominator: u64) {
+        let value = if denominator == 0 { 0.0 } else { numerator as f64 / denominator as f64 };
         let _ = writeln!(self.0, "kontiki_{name} {value:.3}");
     }
 }

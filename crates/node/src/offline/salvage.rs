@@ -121,8 +121,9 @@ pub struct Salvage {
 impl Copy {
     /// Returns the replica's rank within its group: the later generation wins, then the longer log.
     fn rank(&self) -> (u64, LogId) {
-        let life = self.owned_slots.as_ref().map_or(0, |owned_slots| owned_slots.group().joined);
-        (life, self.machine.applied())
+        let generation =
+            self.owned_slots.as_ref().map_or(0, |owned_slots| owned_slots.group().joined);
+        (generation, self.machine.applied())
     }
 }
 
@@ -173,15 +174,15 @@ impl Salvage {
 
     /// Returns the recovered data groups and their sources.
     pub fn groups(&self) -> Vec<SalvagedGroup> {
-        let slots = |of: GroupId| {
-            let own = self.owners.iter().filter(move |(_, group)| **group == of);
-            own.map(|(slot, _)| *slot).collect()
+        let slots = |id: GroupId| {
+            let owned = self.owners.iter().filter(move |(_, group)| **group == id);
+            owned.map(|(slot, _)| *slot).collect()
         };
         let data = self.copies.iter().filter(|(group, _)| **group != CONTROLLER);
-        data.map(|(&group, copy)| SalvagedGroup {
+        data.map(|(&group, replica)| SalvagedGroup {
             group,
-            path: copy.path.clone(),
-            last: copy.machine.applied(),
+            path: replica.path.clone(),
+            last: replica.machine.applied(),
             slots: slots(group),
         })
         .collect()
@@ -197,19 +198,19 @@ impl Salvage {
         &self.notes
     }
 
-    /// Passes every recovered key to `take` exactly once, in pages.
+    /// Passes every recovered key to `sink` exactly once, in pages.
     ///
     /// # Errors
-    /// Returns [`SalvageError::State`], or the error from `take`.
+    /// Returns [`SalvageError::State`], or the error from `sink`.
     pub fn read(
         &self,
-        mut take: impl FnMut(Vec<KeyRow>) -> io::Result<()>,
+        mut sink: impl FnMut(Vec<KeyRow>) -> io::Result<()>,
     ) -> Result<(), SalvageError> {
-        for (&group, copy) in self.copies.iter().filter(|(group, _)| **group != CONTROLLER) {
+        for (&group, replica) in self.copies.iter().filter(|(group, _)| **group != CONTROLLER) {
             let failed =
-                |detail: String| SalvageError::State { group, path: copy.path.clone(), detail };
-            let view = copy.machine.store().view().map_err(|error| failed(error.to_string()))?;
-            let view = KeyView::open(view, copy.machine.applied());
+                |detail: String| SalvageError::State { group, path: replica.path.clone(), detail };
+            let view = replica.machine.store().view().map_err(|error| failed(error.to_string()))?;
+            let view = KeyView::open(view, replica.machine.applied());
             let view = view.map_err(|error| failed(error.to_string()))?;
             let view = view.only(|slot| self.owners.get(&slot) == Some(&group));
             let mut after: Option<Bytes> = None;
@@ -217,7 +218,7 @@ impl Salvage {
                 let page = view.page(b"", 0, u64::MAX, after.as_deref(), PAGE_BYTES);
                 let page = page.map_err(|error| failed(error.to_string()))?;
                 if !page.rows.is_empty() {
-                    take(page.rows)?;
+                    sink(page.rows)?;
                 }
                 after = page.last;
                 if after.is_none() {
@@ -268,8 +269,9 @@ impl Salvage {
             };
             match opened {
                 Ok(machine) => self.offer(path, group, machine)?,
-                Err(why) => {
-                    self.notes.push(format!("{}: group {group} is skipped: {why}", path.display()));
+                Err(reason) => {
+                    self.notes
+                        .push(format!("{}: group {group} is skipped: {reason}", path.display()));
                 }
             }
         }
@@ -292,12 +294,12 @@ impl Salvage {
             }
             None => None,
         };
-        let copy = Copy { path: path.to_path_buf(), machine, owned_slots };
-        if self.copies.get(&group).is_none_or(|known| known.rank() < copy.rank()) {
-            if let Some(configuration) = kontiki_apply::configuration(group, &copy.machine) {
+        let replica = Copy { path: path.to_path_buf(), machine, owned_slots };
+        if self.copies.get(&group).is_none_or(|current| current.rank() < replica.rank()) {
+            if let Some(configuration) = kontiki_apply::configuration(group, &replica.machine) {
                 self.epoch = configuration.epoch().0;
             }
-            self.copies.insert(group, copy);
+            self.copies.insert(group, replica);
         }
         Ok(())
     }
@@ -306,8 +308,10 @@ impl Salvage {
     fn choose(&mut self) {
         for slot in all_slots() {
             let data = self.copies.iter().filter(|(group, _)| **group != CONTROLLER);
-            let holders = data.filter_map(|(group, copy)| match &copy.owned_slots {
-                Some(owned_slots) => owned_slots.incarnation(slot).map(|life| (life, *group)),
+            let holders = data.filter_map(|(group, replica)| match &replica.owned_slots {
+                Some(owned_slots) => {
+                    owned_slots.incarnation(slot).map(|incarnation| (incarnation, *group))
+                }
                 None => Some((Default::default(), *group)),
             });
             if let Some((_, group)) = holders.max() {
@@ -341,8 +345,8 @@ fn open_copy(
         return Err("there is no state, and no log".to_owned());
     }
     let store = match notes::beginning(directory, group) {
-        Some(beginning) if base == BEGINS_AFTER => {
-            Machine::found(store, BEGINS_AFTER, &*beginning.steward())
+        Some(initial_state) if base == BEGINS_AFTER => {
+            Machine::found(store, BEGINS_AFTER, &*initial_state.steward())
                 .map_err(|error| error.to_string())?
         }
         _ if base == LogId::ZERO => store,

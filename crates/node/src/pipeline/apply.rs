@@ -132,11 +132,11 @@ fn cut(work: Work) -> impl Iterator<Item = Piece> {
         let work = rest.take()?;
         let Work::Apply { group, entries } = &work else { return Some((work, 1)) };
         let mut sum = 0usize;
-        let fits = entries.iter().take_while(|entry| {
+        let fitting = entries.iter().take_while(|entry| {
             sum = sum.saturating_add(weight(entry));
             sum <= SLICE
         });
-        let count = fits.count().max(1);
+        let count = fitting.count().max(1);
         if count >= entries.len() {
             return Some((work, 1));
         }
@@ -199,14 +199,14 @@ pub(crate) struct BatchStart {
     at: Instant,
     entries: usize,
     bytes: usize,
-    /// The garbage counts before the batch; see `Machine::litter`.
+    /// The garbage counts before the batch.
     litter: (usize, u64),
 }
 
 /// A group's last published statistics. Most entries leave them unchanged.
 #[derive(Debug, Default)]
 pub(crate) struct PublishedStats {
-    /// See `Machine::joint_counts`.
+    /// The cross-group transaction counts.
     joints: TxnCounts,
     keys: Option<KeyCounts>,
     /// The counts of expired and evicted keys.
@@ -249,14 +249,19 @@ impl<E: Engine> States for Mutex<ApplyStage<E>> {
         self.lock().unwrap_or_else(PoisonError::into_inner).lent.contains_key(&group)
     }
 
-    fn look(&self, group: GroupId, waits: bool, look: &mut dyn FnMut(&dyn Access, Index)) -> bool {
+    fn look(
+        &self,
+        group: GroupId,
+        may_wait: bool,
+        read: &mut dyn FnMut(&dyn Access, Index),
+    ) -> bool {
         let mut stage = self.lock().unwrap_or_else(PoisonError::into_inner);
-        while waits && stage.lent.contains_key(&group) {
+        while may_wait && stage.lent.contains_key(&group) {
             let returned = Arc::clone(&stage.returned);
             stage = returned.wait(stage).unwrap_or_else(PoisonError::into_inner);
         }
         let Some(machine) = stage.stage.machines().get(group) else { return false };
-        match machine.look(look) {
+        match machine.look(read) {
             Ok(()) => true,
             Err(error) => {
                 stage.node.events.send(Input::Trouble(Trouble::of(group, &error)));
@@ -275,22 +280,22 @@ impl<E: Engine> Inline for Mutex<ApplyStage<E>> {
         stage.is_inline = true;
         // The work looks cheap, but small entries can have large effects and leave some of it
         // undone.
-        let left = stage.carry_out(work);
+        let remaining = stage.carry_out(work);
         stage.is_inline = false;
         out.append(&mut stage.out);
-        match left {
-            Some((_, left)) => Err(left),
+        match remaining {
+            Some((_, remaining)) => Err(remaining),
             None => Ok(()),
         }
     }
 }
 
 impl ApplyHandle {
-    /// Executes `work` inline, appending the results to `done`, or submits it to the thread.
-    pub(crate) fn give(&self, work: Vec<Work>, done: &mut Vec<Input>) {
+    /// Executes `work` inline, appending the results to `results`, or submits it to the thread.
+    pub(crate) fn give(&self, work: Vec<Work>, results: &mut Vec<Input>) {
         // Only the event loop submits work, so the thread stays idle after this check.
         let work = if self.given.load(Ordering::Acquire) == 0 {
-            match self.stage.try_do(work, done) {
+            match self.stage.try_do(work, results) {
                 Ok(()) => return,
                 Err(work) => work,
             }
@@ -310,23 +315,24 @@ pub(crate) fn start<E: Engine>(
 where
     <E::Store as GroupStore>::Persister: Send,
 {
-    let given = Arc::new(AtomicUsize::new(0));
+    let in_flight = Arc::new(AtomicUsize::new(0));
     let node = Arc::clone(&stage.node);
     let stage = Arc::new(Mutex::new(stage));
     let states = Arc::clone(&stage) as _;
-    let handle = ApplyHandle { stage: Arc::clone(&stage) as _, thread, given: Arc::clone(&given) };
+    let handle =
+        ApplyHandle { stage: Arc::clone(&stage) as _, thread, given: Arc::clone(&in_flight) };
     let run = move || {
         let _guard = FailOnPanic(node.events.clone(), "apply");
         let mut items = Vec::new();
-        let mut turns = FairQueue::default();
+        let mut queue = FairQueue::default();
         // For each blocked group, the number of requests that complete when it resumes.
-        let mut owed = BTreeMap::new();
+        let mut deferred_completions = BTreeMap::new();
         let mut out = Vec::new();
         let mut has_garbage = true;
         loop {
             // Wait for work, but only briefly while garbage remains to be collected.
             let timeout = match has_garbage {
-                _ if !turns.is_empty() => Duration::ZERO,
+                _ if !queue.is_empty() => Duration::ZERO,
                 true => GC_AFTER,
                 false => IDLE_POLL,
             };
@@ -335,40 +341,41 @@ where
                 let group = work.group();
                 match work {
                     Work::Finished { .. } => {
-                        let ends = owed.remove(&group).unwrap_or_default();
-                        turns.release(group, (work, ends));
+                        let completions = deferred_completions.remove(&group).unwrap_or_default();
+                        queue.release(group, (work, completions));
                     }
-                    _ => cut(work).for_each(|piece| turns.push(group, piece)),
+                    _ => cut(work).for_each(|piece| queue.push(group, piece)),
                 }
             }
             let mut stage = stage.lock().unwrap_or_else(PoisonError::into_inner);
-            if turns.is_empty() {
+            if queue.is_empty() {
                 has_garbage = stage.tidy();
                 continue;
             }
             has_garbage = true;
             // Run one slice of the next group, round-robin.
-            let pieces = turns.next(SLICE, SLICE_ALONE, |(work, _)| work.weight());
-            let done = pieces.iter().map(|(_, ends)| ends).sum();
-            let begun = pieces.last().filter(|(work, _)| work.is_begun_only());
-            let begun = begun.map(|(work, _)| (work.group(), Vec::new()));
-            let lent = stage.carry_out(pieces.into_iter().map(|(work, _)| work).collect());
+            let pieces = queue.next(SLICE, SLICE_ALONE, |(work, _)| work.weight());
+            let completed = pieces.iter().map(|(_, completions)| completions).sum();
+            let blocked = pieces.last().filter(|(work, _)| work.is_begun_only());
+            let blocked = blocked.map(|(work, _)| (work.group(), Vec::new()));
+            let offloaded = stage.carry_out(pieces.into_iter().map(|(work, _)| work).collect());
             out.append(&mut stage.out);
             drop(stage);
             // If the group's work continues on another thread, block its queue until
             // `Work::Finished`.
-            match lent.or(begun) {
-                Some((group, left)) => {
-                    turns.hold(group);
+            match offloaded.or(blocked) {
+                Some((group, remaining)) => {
+                    queue.hold(group);
                     // Defer the completion count to the last piece, so that the event loop cannot
                     // overtake it inline.
-                    let last = left.len().checked_sub(1);
-                    owed.insert(group, if last.is_none() { done } else { 0 });
-                    let ends = |at| if Some(at) == last { done } else { 0 };
-                    let left = left.into_iter().enumerate().map(|(at, work)| (work, ends(at)));
-                    turns.put_back(group, left);
+                    let last = remaining.len().checked_sub(1);
+                    deferred_completions.insert(group, if last.is_none() { completed } else { 0 });
+                    let completions = |at| if Some(at) == last { completed } else { 0 };
+                    let remaining =
+                        remaining.into_iter().enumerate().map(|(at, work)| (work, completions(at)));
+                    queue.put_back(group, remaining);
                 }
-                None => drop(given.fetch_sub(done, Ordering::AcqRel)),
+                None => drop(in_flight.fetch_sub(completed, Ordering::AcqRel)),
             }
             let applied_only =
                 out.iter().all(|input| matches!(input, Input::Event(Event::Applied { .. })));
@@ -388,13 +395,13 @@ impl<E: Engine> ApplyStage<E> {
     /// Returns whether the work is cheap enough to run on the event loop.
     fn may_inline(&self, work: &[Work]) -> bool {
         let (mut entries, mut bytes, mut reads) = (0, 0, 0);
-        for one in work {
-            match one {
-                Work::Apply { group, entries: some } => {
-                    entries += some.len();
-                    bytes += some.iter().map(command_bytes).sum::<usize>();
+        for item in work {
+            match item {
+                Work::Apply { group, entries: items } => {
+                    entries += items.len();
+                    bytes += items.iter().map(command_bytes).sum::<usize>();
                     // Heartbeats must not wait behind disk reads.
-                    if some.iter().any(|entry| is_check(entry) || self.takes_long(*group, entry)) {
+                    if items.iter().any(|entry| is_check(entry) || self.takes_long(*group, entry)) {
                         return false;
                     }
                     let machine = self.stage.machines().get(*group);
@@ -404,7 +411,7 @@ impl<E: Engine> ApplyStage<E> {
                         }
                         _ => false,
                     };
-                    if some.iter().any(expires_many) {
+                    if items.iter().any(expires_many) {
                         return false;
                     }
                     // The commit would stall on the engine.
@@ -412,15 +419,15 @@ impl<E: Engine> ApplyStage<E> {
                         return false;
                     }
                 }
-                Work::Expect { reads: some, .. } => {
-                    reads += some.len();
-                    if !some.iter().all(is_quick) {
+                Work::Expect { reads: items, .. } => {
+                    reads += items.len();
+                    if !items.iter().all(is_quick) {
                         return false;
                     }
                 }
-                Work::Query { reads: some, .. } => {
-                    reads += some.len();
-                    if some.iter().any(|question| !is_quick(&question.read)) {
+                Work::Query { reads: items, .. } => {
+                    reads += items.len();
+                    if items.iter().any(|question| !is_quick(&question.read)) {
                         return false;
                     }
                 }
@@ -436,92 +443,92 @@ impl<E: Engine> ApplyStage<E> {
         self.stage.takes_long(group, entry.id, command)
     }
 
-    /// Executes `work` in order, and leaves the results in `out`. Stops at a slow entry, or after a
+    /// Executes `work` in order, and queues the results. Stops at a slow entry, or after a
     /// batch with large effects, and returns the remaining work. On the apply thread, the group's
     /// state machine is then offloaded so that other groups can proceed.
     fn carry_out(&mut self, work: Vec<Work>) -> Option<(GroupId, Vec<Work>)> {
         let mut queue = work.into_iter().peekable();
         while let Some(work) = queue.next() {
             let group = work.group();
-            let left = match work {
+            let remaining = match work {
                 Work::Apply { entries, .. } => {
                     // Merge consecutive apply requests of the same group.
-                    let mut all = vec![entries];
+                    let mut batches = vec![entries];
                     let same =
                         |next: &Work| matches!(next, Work::Apply { .. }) && next.group() == group;
                     while let Some(Work::Apply { entries, .. }) = queue.next_if(same) {
-                        all.push(entries);
+                        batches.push(entries);
                     }
-                    self.apply(group, all)
+                    self.apply(group, batches)
                 }
                 other => self.other(other).map(|()| Vec::new()),
             };
             self.dispatch();
-            let mut left = match left {
-                Ok(left) if left.is_empty() => continue,
-                Ok(left) => left,
-                Err(trouble) => {
-                    error!(%trouble, "apply stage failed");
-                    self.out.push(Input::Trouble(trouble));
+            let mut remaining = match remaining {
+                Ok(remaining) if remaining.is_empty() => continue,
+                Ok(remaining) => remaining,
+                Err(error) => {
+                    error!(%error, "apply stage failed");
+                    self.out.push(Input::Trouble(error));
                     return None;
                 }
             };
             if !self.is_inline {
-                if !self.lend(group, &left[0].take(1)) {
+                if !self.lend(group, &remaining[0].take(1)) {
                     continue;
                 }
-                left[0] = left[0].skip(1);
+                remaining[0] = remaining[0].skip(1);
             }
-            let left = left.into_iter().filter(|entries| !entries.is_empty());
-            let left = left.map(|entries| Work::Apply { group, entries });
-            return Some((group, left.chain(queue).collect()));
+            let remaining = remaining.into_iter().filter(|entries| !entries.is_empty());
+            let remaining = remaining.map(|entries| Work::Apply { group, entries });
+            return Some((group, remaining.chain(queue).collect()));
         }
         None
     }
 
-    /// Applies one batch from the front of `all`, and returns the remaining entries.
+    /// Applies one batch from the front of `batches`, and returns the remaining entries.
     fn apply(
         &mut self,
         group: GroupId,
-        mut all: Vec<Entries<Bytes>>,
+        mut batches: Vec<Entries<Bytes>>,
     ) -> Result<Vec<Entries<Bytes>>, Trouble> {
         let mut batch = std::mem::take(&mut self.scratch);
         batch.clear();
-        for entries in &all {
+        for entries in &batches {
             // Inline work was already checked by `may_inline`.
             let takes_long =
                 |entry: &Entry<Bytes>| !self.is_inline && self.takes_long(group, entry);
-            let long = entries.iter().position(takes_long);
-            self.stage.collect(group, &entries.take(long.unwrap_or(entries.len())), &mut batch);
-            if long.is_some() {
+            let slow_at = entries.iter().position(takes_long);
+            self.stage.collect(group, &entries.take(slow_at.unwrap_or(entries.len())), &mut batch);
+            if slow_at.is_some() {
                 break;
             }
         }
         let applied = self.apply_batch(group, &batch);
         self.scratch = batch;
         let mut applied = applied?;
-        all.retain_mut(|entries| {
+        batches.retain_mut(|entries| {
             let count = applied.min(entries.len());
             applied -= count;
-            let is_left = count < entries.len();
-            if is_left {
+            let has_remaining = count < entries.len();
+            if has_remaining {
                 *entries = entries.skip(count);
             }
-            is_left
+            has_remaining
         });
-        Ok(all)
+        Ok(batches)
     }
 
     /// Offloads an entry to the long-write thread. Returns whether it was offloaded.
     fn lend(&mut self, group: GroupId, entry: &Entries<Bytes>) -> bool {
         let mut batch = Vec::new();
         self.stage.collect(group, entry, &mut batch);
-        let begun = self.begin(group, &batch);
-        let Some(lent) = batch.pop().and_then(|entry| self.stage.lend(group, entry)) else {
+        let start = self.begin(group, &batch);
+        let Some(offloaded) = batch.pop().and_then(|entry| self.stage.lend(group, entry)) else {
             return false;
         };
-        self.lent.insert(group, begun);
-        self.long_writes.give(lent);
+        self.lent.insert(group, start);
+        self.long_writes.give(offloaded);
         true
     }
 
@@ -533,8 +540,8 @@ impl<E: Engine> ApplyStage<E> {
         }
         for job in self.done.errands.drain(..) {
             match job {
-                BackgroundJob::Build(building) => build(*building, &self.node),
-                BackgroundJob::Fill(filling) => self.installer.give(*filling),
+                BackgroundJob::Build(snapshot_build) => build(*snapshot_build, &self.node),
+                BackgroundJob::Fill(import) => self.installer.give(*import),
                 BackgroundJob::Answer(read) => self.long_reads.give(*read),
             }
         }
@@ -556,16 +563,16 @@ impl<E: Engine> ApplyStage<E> {
             }
             Work::Task(task) => self.execute_task(task),
             Work::Finished { group } => match self.lent.remove(&group) {
-                Some(begun) => {
+                Some(start) => {
                     self.returned.notify_all();
-                    let Some(lent) = self.long_writes.done() else { return Ok(()) };
-                    self.stage.take_back(lent, &mut self.done)?;
-                    self.publish_stats(group, &begun)
+                    let Some(offloaded) = self.long_writes.done() else { return Ok(()) };
+                    self.stage.take_back(offloaded, &mut self.done)?;
+                    self.publish_stats(group, &start)
                 }
                 None => {
-                    let Some(filled) = self.installer.done() else { return Ok(()) };
-                    self.heard.remove(filled.group());
-                    self.stage.installed(filled, &mut self.done)
+                    let Some(import) = self.installer.done() else { return Ok(()) };
+                    self.heard.remove(import.group());
+                    self.stage.installed(import, &mut self.done)
                 }
             },
             Work::RememberPeer(peer) => {
@@ -580,27 +587,27 @@ impl<E: Engine> ApplyStage<E> {
                 }
                 Ok(())
             }
-            Work::TableFiles(asker) => {
+            Work::TableFiles(reply) => {
                 // The requester may be gone.
-                drop(asker.send(self.stage.engine().table_files()));
+                drop(reply.send(self.stage.engine().table_files()));
                 Ok(())
             }
-            Work::Look { group, look, taken } => {
+            Work::Look { group, look, taken: reply } => {
                 let step = self.stage.machines_mut().get_mut(group);
                 let step = step.map(|machine| look.take(machine));
                 match step.transpose() {
                     // The requester may be gone.
-                    Ok(step) => drop(taken.send(step.flatten())),
+                    Ok(step) => drop(reply.send(step.flatten())),
                     Err(error) => {
                         warn!(%group, %error, "cannot read the state for a slot migration")
                     }
                 }
                 Ok(())
             }
-            Work::TakeView { group, taken } => {
+            Work::TakeView { group, taken: reply } => {
                 match self.stage.machines().get(group).map(views::take) {
                     // The requester may be gone.
-                    Some(Ok(view)) => drop(taken.send(view)),
+                    Some(Ok(view)) => drop(reply.send(view)),
                     Some(Err(error)) => warn!(%group, %error, "cannot open a view of the state"),
                     None => {}
                 }
@@ -616,7 +623,7 @@ impl<E: Engine> ApplyStage<E> {
             self.node.miss_changes();
         }
         let is_limit = matches!(task, Task::Limit(_));
-        let done = self.stage.carry_out(task, &mut self.done);
+        let result = self.stage.carry_out(task, &mut self.done);
         if is_limit {
             for (group, machine) in self.stage.machines().iter() {
                 let keys = machine.key_counts().map_err(|error| Trouble::of(group, &error))?;
@@ -629,7 +636,7 @@ impl<E: Engine> ApplyStage<E> {
         metrics.snapshot_bytes_resumed.inc_by(counts.resumed);
         metrics.snapshot_bytes_received.inc_by(counts.received);
         metrics.snapshot_bytes_written.inc_by(counts.received);
-        done
+        result
     }
 
     /// Applies as much of a batch as fits into one commit, and returns the number of entries.
@@ -641,12 +648,12 @@ impl<E: Engine> ApplyStage<E> {
         if batch.is_empty() {
             return Ok(0);
         }
-        let mut begun = self.begin(group, batch);
+        let mut start = self.begin(group, batch);
         let count = self.stage.apply_prefix(group, batch, &mut self.done)?;
         if count < batch.len() {
-            (begun.entries, begun.bytes) = (count, payload_bytes(&batch[..count]));
+            (start.entries, start.bytes) = (count, payload_bytes(&batch[..count]));
         }
-        self.publish_stats(group, &begun).map(|()| count)
+        self.publish_stats(group, &start).map(|()| count)
     }
 
     /// Prepares a state machine to apply a batch.
@@ -655,48 +662,48 @@ impl<E: Engine> ApplyStage<E> {
         let messages = &self.node.messages;
         self.stage.set_waits_for_disk(self.node.engine.waits_for_disk());
         self.stage.set_events(messages.events(), messages.events_since);
-        let mut litter = Default::default();
+        let mut garbage = Default::default();
         if let Some(machine) = self.stage.machines_mut().get_mut(group) {
-            litter = machine.litter();
+            garbage = machine.litter();
             // When inline, leave garbage collection to the apply thread's idle time.
             machine.leave_litter(self.is_inline);
             machine.note_touched(!messages.tracking().is_off());
         }
-        BatchStart { at, entries: batch.len(), bytes: payload_bytes(batch), litter }
+        BatchStart { at, entries: batch.len(), bytes: payload_bytes(batch), litter: garbage }
     }
 
     /// Publishes a group's statistics after a batch, and schedules a flush if needed.
-    fn publish_stats(&mut self, group: GroupId, begun: &BatchStart) -> Result<(), Trouble> {
+    fn publish_stats(&mut self, group: GroupId, start: &BatchStart) -> Result<(), Trouble> {
         let Some(machine) = self.stage.machines_mut().get_mut(group) else { return Ok(()) };
-        let garbage_before = begun.litter;
+        let garbage_before = start.litter;
         self.node.touch(machine.take_touched());
         let keys = machine.key_counts().map_err(|error| Trouble::of(group, &error))?;
-        let (gone, (_, lookups)) = ((machine.expired(), machine.evicted()), machine.lookups());
-        let (due, litter) = (machine.store().persister().is_due(), machine.litter());
-        let joints = machine.joint_counts();
+        let (removed, (_, lookups)) = ((machine.expired(), machine.evicted()), machine.lookups());
+        let (due, garbage) = (machine.store().persister().is_due(), machine.litter());
+        let txns = machine.joint_counts();
         let metrics = &self.node.metrics;
-        metrics.entries_applied.inc_by(begun.entries as u64);
-        metrics.command_bytes_applied.inc_by(begun.bytes as u64);
-        metrics.apply_seconds.observe(begun.at.elapsed().as_secs_f64());
+        metrics.entries_applied.inc_by(start.entries as u64);
+        metrics.command_bytes_applied.inc_by(start.bytes as u64);
+        metrics.apply_seconds.observe(start.at.elapsed().as_secs_f64());
         if group == DATA_GROUP {
             self.node.view.applied.store(machine.applied().index.0, Ordering::Relaxed);
         }
-        let heard = self.heard.of(group);
-        if heard.keys.replace(keys) != Some(keys) {
+        let published = self.heard.of(group);
+        if published.keys.replace(keys) != Some(keys) {
             self.node.set_keys(group, Some(keys));
         }
-        let before = std::mem::replace(&mut heard.gone, gone);
-        let gone = (gone.0.saturating_sub(before.0), gone.1.saturating_sub(before.1));
-        let looked_up = std::mem::replace(&mut heard.lookups.1, lookups);
-        self.node.count_applied(group, gone, (looked_up, lookups));
-        if std::mem::replace(&mut heard.joints, joints) != joints {
-            metrics.show_transactions(group, joints);
+        let before = std::mem::replace(&mut published.gone, removed);
+        let removed = (removed.0.saturating_sub(before.0), removed.1.saturating_sub(before.1));
+        let previous_lookups = std::mem::replace(&mut published.lookups.1, lookups);
+        self.node.count_applied(group, removed, (previous_lookups, lookups));
+        if std::mem::replace(&mut published.joints, txns) != txns {
+            metrics.show_transactions(group, txns);
         }
-        if litter != garbage_before {
-            metrics.show_garbage(group, litter);
+        if garbage != garbage_before {
+            metrics.show_garbage(group, garbage);
         }
         // Deleted rows occupy disk space until the deletions are flushed.
-        let has_cleaned = litter.0 == 0 && garbage_before.0 > 0;
+        let has_cleaned = garbage.0 == 0 && garbage_before.0 > 0;
         if has_cleaned || self.node.engine.is_space_scarce() {
             self.persist_soon(group, FlushReason::Deleted);
         }
@@ -759,14 +766,14 @@ impl<E: Engine> ApplyStage<E> {
                 }
                 Err(error) => warn!(%group, %error, "garbage collection failed"),
             }
-            let heard = self.heard.of(group);
+            let published = self.heard.of(group);
             if machine.is_counted() {
                 continue;
             }
             match machine.count_expiring().and_then(|more| Ok((more, machine.key_counts()?))) {
                 Ok((more, keys)) => {
                     has_garbage |= more;
-                    heard.keys = Some(keys);
+                    published.keys = Some(keys);
                     self.node.set_keys(group, Some(keys));
                     // An idle group would otherwise never count towards `maxmemory`.
                     if let Some(size) = machine.size() {
@@ -781,24 +788,24 @@ impl<E: Engine> ApplyStage<E> {
         has_garbage
     }
 
-    fn persist_soon(&mut self, group: GroupId, why: FlushReason) {
+    fn persist_soon(&mut self, group: GroupId, reason: FlushReason) {
         if let Some(machine) = self.stage.machines().get(group) {
             let persister = machine.store().persister();
-            self.persist.send(PersistJob { group, persister, why });
+            self.persist.send(PersistJob { group, persister, why: reason });
         }
     }
 }
 
 /// Builds a snapshot on a new thread, and reports the result to the event loop.
-fn build<V: StoreView + 'static>(building: Building<V, RealDisk>, node: &Arc<Shared>) {
-    let (group, its_node) = (building.group(), Arc::clone(node));
+fn build<V: StoreView + 'static>(snapshot_build: Building<V, RealDisk>, node: &Arc<Shared>) {
+    let (group, thread_node) = (snapshot_build.group(), Arc::clone(node));
     let run = move || {
         lower_priority();
-        let written = &its_node.metrics.snapshot_bytes_written;
-        let built = building.run(|bytes| {
+        let written = &thread_node.metrics.snapshot_bytes_written;
+        let built = snapshot_build.run(|bytes| {
             written.inc_by(bytes);
         });
-        its_node.events.send(built.map_or_else(Input::Trouble, Input::Event));
+        thread_node.events.send(built.map_or_else(Input::Trouble, Input::Event));
     };
     if let Err(error) = thread::Builder::new().name("snapshot".into()).spawn(run) {
         warn!(%group, %error, "cannot start a thread to build a snapshot");
@@ -829,8 +836,8 @@ mod tests {
     use super::*;
 
     fn applies(lengths: &[usize]) -> Work {
-        let entries = lengths.iter().enumerate().map(|(at, &length)| Entry {
-            id: LogId::new(Term(1), Index(at as u64 + 1)),
+        let entries = lengths.iter().enumerate().map(|(index, &length)| Entry {
+            id: LogId::new(Term(1), Index(index as u64 + 1)),
             data: EntryData::Command(vec![0; length].into()),
         });
         Work::Apply { group: GroupId(1), entries: entries.collect() }
@@ -842,16 +849,19 @@ mod tests {
     }
 
     #[test]
-    fn many_entries_are_cut_and_the_last_piece_is_known() {
+    fn split_preserves_entries_and_marks_last_piece() {
         let small = vec![10; 2_000];
         let large = [SLICE * 2, 1, SLICE, 1];
         for (lengths, pieces) in [(&small[..], 4), (&large[..], 4), (&[7][..], 1)] {
             let cut: Vec<_> = cut(applies(lengths)).collect();
             assert_eq!(cut.len(), pieces);
-            let ends: Vec<_> = cut.iter().map(|(_, ends)| *ends).collect();
-            assert!(ends.iter().rev().skip(1).all(|ends| *ends == 0) && ends.ends_with(&[1]));
-            let whole: Vec<_> = cut.iter().flat_map(|(work, _)| indexes(work)).collect();
-            assert_eq!(whole, (1..=lengths.len() as u64).collect::<Vec<_>>());
+            let completions: Vec<_> = cut.iter().map(|(_, completions)| *completions).collect();
+            assert!(
+                completions.iter().rev().skip(1).all(|completions| *completions == 0)
+                    && completions.ends_with(&[1])
+            );
+            let all_indexes: Vec<_> = cut.iter().flat_map(|(work, _)| indexes(work)).collect();
+            assert_eq!(all_indexes, (1..=lengths.len() as u64).collect::<Vec<_>>());
         }
     }
 }

@@ -18,9 +18,9 @@ const MERGE_BYTES: u64 = 64 << 20;
 
 /// Opens the data directory's reserve, and releases it if the disk is full, since startup needs
 /// some space. `overlay` is the budget for unflushed changes, all of which may need flushing.
-pub(crate) fn reserve(directory: &Path, overlay: u64) -> Reserve<RealDisk> {
-    let reserve = Reserve::open(RealDisk, directory, overlay.saturating_add(MERGE_BYTES));
-    if RealDisk.free_space(directory).is_ok_and(|free| free < FREE_MIN) {
+pub(crate) fn reserve(dir: &Path, overlay: u64) -> Reserve<RealDisk> {
+    let reserve = Reserve::open(RealDisk, dir, overlay.saturating_add(MERGE_BYTES));
+    if RealDisk.free_space(dir).is_ok_and(|free| free < FREE_MIN) {
         release(&reserve);
     }
     reserve

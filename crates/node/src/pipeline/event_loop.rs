@@ -10,8 +10,8 @@ use std::time::Duration;
 use kontiki_apply::{Event, LogWork, Task, Trouble, TroubleKind};
 use kontiki_net::PeerTransport;
 use kontiki_raft::{Role, StorageSpace};
-use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::host::{PubSub, Topology};
+use kontiki_replica::ownership::CONTROLLER;
 use kontiki_replica::{Caller, ChangeFailure, Core, Effect, EventSetting, NodeInfo, Request};
 use kontiki_types::{GroupId, Member};
 use tokio::sync::{oneshot, watch};
@@ -158,8 +158,8 @@ impl EventLoop {
     }
 
     /// Reports the startup milestones as they are reached.
-    pub(crate) fn with_start(mut self, starting: Starting) -> Self {
-        self.starting = Some(starting);
+    pub(crate) fn with_start(mut self, milestones: Starting) -> Self {
+        self.starting = Some(milestones);
         self
     }
 
@@ -186,8 +186,8 @@ impl EventLoop {
             // Process the results of inline apply work in the same iteration.
             loop {
                 for input in inputs.drain(..) {
-                    if let Some(ended) = self.take(input) {
-                        return ended;
+                    if let Some(exit) = self.take(input) {
+                        return exit;
                     }
                 }
                 // Fire timers after the inputs: following a pause, the queue may hold the
@@ -195,16 +195,16 @@ impl EventLoop {
                 if !std::mem::replace(&mut ticked, true) {
                     self.core.tick();
                 }
-                if let Some(ended) = self.act(&mut inputs) {
-                    return ended;
+                if let Some(exit) = self.act(&mut inputs) {
+                    return exit;
                 }
                 if inputs.is_empty() {
                     break;
                 }
             }
             self.show();
-            let took = clock::now().since(self.turn_began);
-            self.node.metrics.turn_seconds.observe(seconds(took));
+            let elapsed = clock::now().since(self.turn_began);
+            self.node.metrics.turn_seconds.observe(seconds(elapsed));
         }
     }
 
@@ -214,9 +214,9 @@ impl EventLoop {
     async fn gather(&self, inbox: &Inbox<Input>, inputs: &mut Vec<Input>) {
         inbox.take(inputs);
         // Only client requests benefit. Inputs from peers and the log are best handled immediately.
-        let crowded = self.node.registry.counts().0 > CROWD_MIN
+        let is_busy = self.node.registry.counts().0 > CROWD_MIN
             && inputs.iter().any(|input| matches!(input, Input::Requests { .. }));
-        if !crowded {
+        if !is_busy {
             return;
         }
         for _ in 0..GATHER_ROUNDS {
@@ -270,8 +270,8 @@ impl EventLoop {
                 core.persist_failed();
                 return Some(Ended::Failed(reason));
             }
-            Input::Rehearsed { group, rehearsal, trace } => {
-                core.rehearsed_with_trace(group, rehearsal, trace);
+            Input::Rehearsed { group, rehearsal: speculation, trace } => {
+                core.rehearsed_with_trace(group, speculation, trace);
             }
             Input::Again(reads) => core.again(reads),
             Input::Retries { connection, retries } => {
@@ -294,8 +294,8 @@ impl EventLoop {
             Input::Adopt(adopted) => {
                 self.apply.give(vec![Work::Task(Task::Adopt(adopted))], &mut Vec::new());
             }
-            Input::TableFiles(asker) => {
-                self.apply.give(vec![Work::TableFiles(asker)], &mut Vec::new());
+            Input::TableFiles(reply) => {
+                self.apply.give(vec![Work::TableFiles(reply)], &mut Vec::new());
             }
             Input::Introduced(info) => core.introduced(info),
             Input::BuildSnapshot { group } => {
@@ -304,19 +304,19 @@ impl EventLoop {
                         .give(vec![Work::Task(Task::BuildSnapshot { group })], &mut Vec::new());
                 }
             }
-            Input::TakeView { group, taken } => {
-                self.apply.give(vec![Work::TakeView { group, taken }], &mut Vec::new());
+            Input::TakeView { group, taken: reply } => {
+                self.apply.give(vec![Work::TakeView { group, taken: reply }], &mut Vec::new());
             }
-            Input::Begin { group, member, beginning } => {
+            Input::Begin { group, member, beginning: initial_state } => {
                 if core.replica(group).is_none() && !core.withheld().any(|other| other == group) {
-                    let work = Work::Task(Task::Begin { group, member, beginning });
+                    let work = Work::Task(Task::Begin { group, member, beginning: initial_state });
                     self.apply.give(vec![work], &mut Vec::new());
                 }
             }
             Input::Remove { group, member } => core.remove(group, member),
-            Input::Look { group, mut look, taken } => {
+            Input::Look { group, mut look, taken: reply } => {
                 look.set_clock(core.stamp(group));
-                self.apply.give(vec![Work::Look { group, look, taken }], &mut Vec::new());
+                self.apply.give(vec![Work::Look { group, look, taken: reply }], &mut Vec::new());
             }
             Input::Hush => core.hush(),
             Input::Peer(event) => self.reports.peer(event, clock::now()),
@@ -349,11 +349,14 @@ impl EventLoop {
                 let stage = &self.node.metrics.stages.apply;
                 self.applying.end(*group, applied.index, clock::now(), stage);
             }
-            Event::DirectoryRaised(level) => {
-                info!(%level, "cluster version raised; older releases cannot open the directory");
+            Event::DirectoryRaised(version) => {
+                info!(
+                    level = %version,
+                    "cluster version raised; older releases cannot open the directory"
+                );
             }
-            Event::Raised { group, level } => {
-                info!(%group, %level, "group raised its cluster version")
+            Event::Raised { group, level: version } => {
+                info!(%group, level = %version, "group raised its cluster version")
             }
             Event::Checked { .. } => {
                 self.node.metrics.checks.inc();
@@ -381,8 +384,8 @@ impl EventLoop {
         }
     }
 
-    /// Dispatches the core's effects. The results of inline apply work are appended to `done`.
-    fn act(&mut self, done: &mut Vec<Input>) -> Option<Ended> {
+    /// Dispatches the core's effects. The results of inline apply work are appended to `results`.
+    fn act(&mut self, results: &mut Vec<Input>) -> Option<Ended> {
         let mut effects = std::mem::take(&mut self.effects);
         self.core.set_reads_slow(self.node.engine.waits_for_disk());
         self.core.flush(&mut effects);
@@ -399,8 +402,8 @@ impl EventLoop {
         let mut answers = Vec::new();
         for effect in effects.drain(..) {
             match effect {
-                Effect::Persist { group, batch: one } => {
-                    batch.push(LogWork::Write(group, one).into())
+                Effect::Persist { group, batch: write } => {
+                    batch.push(LogWork::Write(group, write).into())
                 }
                 Effect::ReadEntries { group, to, from, max } => {
                     batch.push(LogWork::Read { group, to, from, max }.into());
@@ -412,14 +415,14 @@ impl EventLoop {
                 }
                 Effect::Rehearse { group, batch, term, log_time, pace, left, writes } => {
                     let is_full = self.is_store_full;
-                    let speculate =
+                    let script_batch =
                         ScriptBatch { group, batch, term, log_time, pace, left, is_full, writes };
-                    self.scripts.send(speculate);
+                    self.scripts.send(script_batch);
                 }
                 Effect::Answer { caller, answer } => answers.push((caller, answer)),
                 Effect::Changed { caller, result } => {
-                    if let Some(done) = self.changes.remove(&caller.ticket) {
-                        let _ = done.send(result);
+                    if let Some(results) = self.changes.remove(&caller.ticket) {
+                        let _ = results.send(result);
                     }
                 }
                 Effect::Role { group, role, term, leader } => self.role(group, role, term, leader),
@@ -505,7 +508,7 @@ impl EventLoop {
             self.log.send_all(batch);
         }
         if !work.is_empty() {
-            self.apply.give(work, done);
+            self.apply.give(work, results);
         }
         if !answers.is_empty() {
             self.node.registry.deliver(answers);
@@ -586,7 +589,7 @@ impl EventLoop {
             {
                 self.peers.refuse(configuration.gone().iter().copied());
             }
-            let voters = routing.data_groups().map(|(_, place)| place.nodes.len()).min();
+            let voters = routing.data_groups().map(|(_, placement)| placement.nodes.len()).min();
             let view = &self.node.view;
             view.voters.store(voters.unwrap_or(0), Ordering::Relaxed);
             view.serving.store(u32::from(routing.unserved().is_none()), Ordering::Relaxed);
@@ -599,7 +602,8 @@ impl EventLoop {
         view.log_time.store(self.core.latest_log_time().0, Ordering::Release);
         view.pending.store(self.core.pending_writes(), Ordering::Relaxed);
         self.node.metrics.statistics.sample(now);
-        if self.starting.as_mut().is_some_and(|starting| starting.look(&self.core, &self.node)) {
+        if self.starting.as_mut().is_some_and(|milestones| milestones.look(&self.core, &self.node))
+        {
             self.starting = None;
         }
         if self.core.has_retired()

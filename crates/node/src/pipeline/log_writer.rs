@@ -80,16 +80,16 @@ impl LogDriver for LogWriter {
         if batches.is_empty() {
             return Ok(());
         }
-        let begun = Instant::now();
+        let start = Instant::now();
         let before = self.log.counters().read();
         persist(&mut RetryingLog(self), batches, receipts)?;
-        let took = begun.elapsed();
-        self.metrics.sync_seconds.observe(took.as_secs_f64());
+        let elapsed = start.elapsed();
+        self.metrics.sync_seconds.observe(elapsed.as_secs_f64());
         let counts = self.log.counters().read();
         let sync = Duration::from_nanos(counts.sync_nanos - before.sync_nanos);
         self.metrics.stages.sync.observe(sync.as_secs_f64());
         self.metrics.slow.sample(slow_log::SYNC, sync);
-        self.metrics.stages.append.observe(took.saturating_sub(sync).as_secs_f64());
+        self.metrics.stages.append.observe(elapsed.saturating_sub(sync).as_secs_f64());
         self.metrics.show_log(counts.syncs, counts.bytes_written);
         Ok(())
     }
@@ -113,11 +113,11 @@ impl LogWriter {
         self.keep_spares();
         let mut work = Vec::new();
         let mut receipts = Vec::new();
-        let mut space_at = Instant::now();
+        let mut space_checked_at = Instant::now();
         loop {
             let idle = if self.log.is_unsealed() { SEAL_AFTER } else { SPACE_INTERVAL };
             self.work.receive(&mut work, Some(idle));
-            let done = if work.is_empty() {
+            let result = if work.is_empty() {
                 match self.log.seal() {
                     // Without space, sealing is retried later.
                     Ok(_) | Err(LogError::NoSpace { .. }) => Ok(()),
@@ -126,7 +126,7 @@ impl LogWriter {
             } else {
                 self.carry_out(&mut work, &mut receipts)
             };
-            if let Err(error) = done {
+            if let Err(error) = result {
                 return self.fail(&error.to_string());
             }
             if !receipts.is_empty() {
@@ -137,8 +137,8 @@ impl LogWriter {
                 Ok(_) | Err(LogError::NoSpace { .. }) => {}
                 Err(error) => return self.fail(&error.to_string()),
             }
-            if space_at.elapsed() >= SPACE_INTERVAL {
-                space_at = Instant::now();
+            if space_checked_at.elapsed() >= SPACE_INTERVAL {
+                space_checked_at = Instant::now();
                 self.log.refresh_space();
                 self.report_space(match self.log.storage_space() {
                     StorageSpace::Enough if self.reserve.is_lacking() => StorageSpace::Reserved,
@@ -178,18 +178,18 @@ impl LogWriter {
         jobs: &mut Vec<LogJob>,
         receipts: &mut Receipts,
     ) -> Result<(), LogError> {
-        let mut askers = Vec::new();
+        let mut replies = Vec::new();
         let work = jobs.drain(..).filter_map(|job| match job {
             LogJob::Work(work) => Some(work),
-            LogJob::Segments(asker) => {
-                askers.push(asker);
+            LogJob::Segments(reply) => {
+                replies.push(reply);
                 None
             }
         });
         carry_out(self, work, receipts)?;
-        for asker in askers {
+        for reply in replies {
             // The requester may be gone.
-            drop(asker.send(self.log.closed_segments()));
+            drop(reply.send(self.log.closed_segments()));
         }
         Ok(())
     }
@@ -215,11 +215,11 @@ impl LogWriter {
                     thread::sleep(FULL_PAUSE);
                     self.log.refresh_space();
                 }
-                done => {
+                result => {
                     if is_logged {
                         warn!("disk space is available again; log writes resumed");
                     }
-                    return done;
+                    return result;
                 }
             }
         }

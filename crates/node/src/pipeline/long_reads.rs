@@ -37,7 +37,7 @@ impl LongReads {
                             node.events.send(Input::Event(Event::Answered(vec![answered])));
                         }
                         Ok(answered) => node.registry.deliver([answered]),
-                        Err(trouble) => node.events.send(Input::Trouble(trouble)),
+                        Err(error) => node.events.send(Input::Trouble(error)),
                     }
                 }
             };

@@ -64,13 +64,13 @@ pub(crate) struct JobThread<J: Job> {
 }
 
 impl<J: Job> JobThread<J> {
-    /// Starts the thread, which calls `told` with the group after each job.
+    /// Starts the thread, which calls `on_done` with the group after each job.
     pub(crate) fn start(
-        told: impl Fn(GroupId) + Send + 'static,
+        on_done: impl Fn(GroupId) + Send + 'static,
         events: InboxSender<Input>,
     ) -> std::io::Result<Self> {
         let (jobs, work) = mailbox::<J>();
-        let (report, done) = mpsc::channel();
+        let (result_sender, results) = mpsc::channel();
         let run = move || {
             let _guard = FailOnPanic(events, J::THREAD);
             if J::YIELDS {
@@ -81,15 +81,15 @@ impl<J: Job> JobThread<J> {
                 work.receive(&mut jobs, None);
                 for job in jobs.drain(..) {
                     let group = job.group();
-                    if report.send(job.run()).is_err() {
+                    if result_sender.send(job.run()).is_err() {
                         return;
                     }
-                    told(group);
+                    on_done(group);
                 }
             }
         };
         thread::Builder::new().name(J::THREAD.into()).spawn(run)?;
-        Ok(Self { jobs, done })
+        Ok(Self { jobs, done: results })
     }
 
     pub(crate) fn give(&self, job: J) {

@@ -45,22 +45,22 @@ const RECLAIM_DELAY: Duration = Duration::from_secs(5);
 /// A request to compact a group's tables.
 type CompactJob<P> = (GroupId, P);
 
-/// Starts both threads, with `first` as the initial compaction requests. Returns the sender for
+/// Starts both threads, with the `initial` compaction requests. Returns the sender for
 /// flush requests.
 pub(crate) fn start<P: Persist>(
-    first: impl Iterator<Item = CompactJob<P>>,
+    initial: impl Iterator<Item = CompactJob<P>>,
     events: &InboxSender<Input>,
     reserve: &Reserve<RealDisk>,
     engine: EngineMeter,
 ) -> io::Result<Sender<PersistJob<P>>> {
     let (persist, jobs) = mailbox();
     let (compact, compactions) = mailbox();
-    compact.send_all(first);
-    let (its_events, its_reserve) = (events.clone(), reserve.clone());
-    let run = move || persist_loop(&jobs, &its_events, &compact, &its_reserve);
+    compact.send_all(initial);
+    let (thread_events, thread_reserve) = (events.clone(), reserve.clone());
+    let run = move || persist_loop(&jobs, &thread_events, &compact, &thread_reserve);
     thread::Builder::new().name("persist".into()).spawn(run)?;
-    let (its_events, its_reserve) = (events.clone(), reserve.clone());
-    let run = move || compact_loop(&compactions, &its_events, &its_reserve, &engine);
+    let (thread_events, thread_reserve) = (events.clone(), reserve.clone());
+    let run = move || compact_loop(&compactions, &thread_events, &thread_reserve, &engine);
     thread::Builder::new().name("compact".into()).spawn(run)?;
     Ok(persist)
 }
@@ -73,23 +73,23 @@ fn persist_loop<P: Persist>(
     reserve: &Reserve<RealDisk>,
 ) {
     let mut waiting = Vec::new();
-    let mut later: BTreeMap<GroupId, (Instant, P)> = BTreeMap::new();
+    let mut delayed: BTreeMap<GroupId, (Instant, P)> = BTreeMap::new();
     loop {
-        let next = later.values().map(|(at, _)| *at).min();
+        let next = delayed.values().map(|(at, _)| *at).min();
         jobs.receive(&mut waiting, next.map(|at| at.saturating_duration_since(Instant::now())));
         let now = Instant::now();
         // Coalesce the requests of each group.
         let mut latest = BTreeMap::new();
-        for PersistJob { group, persister, why } in waiting.drain(..) {
-            if why == FlushReason::Deleted {
-                let at = later.get(&group).map_or(now + RECLAIM_DELAY, |(at, _)| *at);
-                later.insert(group, (at, persister));
+        for PersistJob { group, persister, why: reason } in waiting.drain(..) {
+            if reason == FlushReason::Deleted {
+                let at = delayed.get(&group).map_or(now + RECLAIM_DELAY, |(at, _)| *at);
+                delayed.insert(group, (at, persister));
                 continue;
             }
-            let why = latest.get(&group).map_or(why, |(_, before)| why.max(*before));
-            latest.insert(group, (persister, why));
+            let reason = latest.get(&group).map_or(reason, |(_, before)| reason.max(*before));
+            latest.insert(group, (persister, reason));
         }
-        later.retain(|group, (at, persister)| {
+        delayed.retain(|group, (at, persister)| {
             let is_due = *at <= now;
             if is_due {
                 latest.entry(*group).or_insert((persister.clone(), FlushReason::Deleted)).1 =
@@ -97,26 +97,30 @@ fn persist_loop<P: Persist>(
             }
             !is_due
         });
-        for (group, (persister, why)) in latest {
+        for (group, (persister, reason)) in latest {
             // Every commit repeats the request until memory is freed. Skip stale requests, which
             // would create a tiny table that every read must check.
-            if why == FlushReason::Room && !persister.is_due() {
+            if reason == FlushReason::Room && !persister.is_due() {
                 continue;
             }
-            later.remove(&group);
+            delayed.remove(&group);
             let persisted = match persister.persist() {
                 Err(error) if error.is_full() && disk_full::release(reserve) => persister.persist(),
                 persisted => persisted,
             };
             match persisted {
                 Ok(applied) => {
-                    let of = persister.presence();
-                    events.send(Input::Event(Event::EnginePersisted { group, applied, of }));
+                    let presence = persister.presence();
+                    events.send(Input::Event(Event::EnginePersisted {
+                        group,
+                        applied,
+                        of: presence,
+                    }));
                 }
                 // The unflushed changes are still in the log, so retry once there may be space.
                 Err(error) if error.is_full() => {
                     warn!(%group, %error, "state flush failed");
-                    later.insert(group, (Instant::now() + RECLAIM_DELAY, persister));
+                    delayed.insert(group, (Instant::now() + RECLAIM_DELAY, persister));
                     continue;
                 }
                 // After a failed sync, the file's contents are unknown, and a successful retry
@@ -153,19 +157,19 @@ fn compact_loop<P: Persist>(
     lower_priority();
     let mut arrived = Vec::new();
     let mut waiting: VecDeque<(GroupId, P, Effort)> = VecDeque::new();
-    let mut later: BTreeMap<GroupId, (Instant, P, Effort)> = BTreeMap::new();
+    let mut delayed: BTreeMap<GroupId, (Instant, P, Effort)> = BTreeMap::new();
     // The end of each group's reclamation pause.
     let mut pauses: BTreeMap<GroupId, Instant> = BTreeMap::new();
     loop {
         let now = Instant::now();
-        later.retain(|group, (at, persister, effort)| {
+        delayed.retain(|group, (at, persister, effort)| {
             let is_due = *at <= now;
             if is_due {
                 waiting.push_back((*group, persister.clone(), *effort));
             }
             !is_due
         });
-        let timeout = match later.values().map(|(at, ..)| *at).min() {
+        let timeout = match delayed.values().map(|(at, ..)| *at).min() {
             _ if !waiting.is_empty() => Some(Duration::ZERO),
             at => at.map(|at| at.saturating_duration_since(now)),
         };
@@ -173,12 +177,12 @@ fn compact_loop<P: Persist>(
         for (group, persister) in arrived.drain(..) {
             // Keep only the latest request, since a snapshot may have replaced the state.
             waiting.retain(|(other, ..)| *other != group);
-            later.remove(&group);
+            delayed.remove(&group);
             waiting.push_back((group, persister, Effort::Space));
         }
         let Some((group, persister, effort)) = waiting.pop_front() else { continue };
-        let begun = Instant::now();
-        pauses.retain(|_, until| *until > begun);
+        let start = Instant::now();
+        pauses.retain(|_, until| *until > start);
         // Don't pause reclamation on a full disk.
         let pause = pauses.get(&group).copied().filter(|_| !engine.is_space_scarce());
         let now = if pause.is_none() { effort } else { Effort::Needed };
@@ -192,25 +196,25 @@ fn compact_loop<P: Persist>(
                 waiting.push_back((group, persister, effort));
             }
             Ok(Compacted::Reclaimed) => {
-                let until = Instant::now() + begun.elapsed() * RECLAIM_PAUSE;
+                let until = Instant::now() + start.elapsed() * RECLAIM_PAUSE;
                 pauses.insert(group, until);
-                later.insert(group, (until, persister, effort));
+                delayed.insert(group, (until, persister, effort));
             }
             Ok(Compacted::Held) => {
-                later.insert(group, (begun + PINNED_RETRY, persister, effort));
+                delayed.insert(group, (start + PINNED_RETRY, persister, effort));
             }
             Ok(Compacted::Nothing) => match pause {
-                Some(until) => drop(later.insert(group, (until, persister, effort))),
+                Some(until) => drop(delayed.insert(group, (until, persister, effort))),
                 None if effort < Effort::Reads => {
-                    later.insert(group, (begun + QUIET, persister, Effort::Reads));
+                    delayed.insert(group, (start + QUIET, persister, Effort::Reads));
                 }
                 None => {}
             },
             // Retry after a delay, or after the next flush.
             Err(error) if error.is_full() => {
                 warn!(%group, %error, "compaction failed");
-                let pause = begun.elapsed() * RECLAIM_PAUSE + QUIET;
-                later.insert(group, (Instant::now() + pause, persister, effort));
+                let pause = start.elapsed() * RECLAIM_PAUSE + QUIET;
+                delayed.insert(group, (Instant::now() + pause, persister, effort));
             }
             Err(error) => {
                 error!(%group, %error, "compaction failed");

@@ -91,15 +91,15 @@ impl ScriptMemory {
 impl Lease {
     /// Grows the share to `bytes`, at most `slow_bytes_max`, and returns whether the pool had room.
     ///
-    /// If not, the largest share is revoked, possibly this one, and the caller tries again. The oldest
-    /// share is never revoked, so some script always finishes.
+    /// If not, the largest share is revoked, possibly this one, and the caller tries again. The
+    /// oldest share is never revoked, so some script always finishes.
     pub(crate) fn try_grow(&self, bytes: usize) -> bool {
         let mut pool = self.memory.pool();
-        let wanted = |number: &u64, share: &Share| match *number == self.number {
+        let requested = |number: &u64, share: &Share| match *number == self.number {
             true => bytes,
             false => share.bytes,
         };
-        let total: usize = pool.shares.iter().map(|(number, share)| wanted(number, share)).sum();
+        let total: usize = pool.shares.iter().map(|(number, share)| requested(number, share)).sum();
         if total <= self.memory.pool_bytes_max {
             pool.shares.entry(self.number).or_default().bytes = bytes;
             return true;
@@ -107,7 +107,8 @@ impl Lease {
         // A revoked share is about to be returned, which may be enough.
         if !pool.shares.values().any(|share| share.is_revoked.load(Ordering::Relaxed)) {
             let younger = pool.shares.iter_mut().skip(1);
-            if let Some((_, share)) = younger.max_by_key(|(number, share)| wanted(number, share)) {
+            if let Some((_, share)) = younger.max_by_key(|(number, share)| requested(number, share))
+            {
                 share.is_revoked.store(true, Ordering::Relaxed);
             }
         }
@@ -152,7 +153,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn scripts_take_at_most_half_of_the_memory() {
+    fn scripts_get_at_most_half_of_memory() {
         for memory in [128 << 20, 512 << 20, 4 << 30, 1 << 40] {
             let limits = ScriptMemory::new(memory);
             assert!((limits.quick_bytes_max + limits.pool_bytes_max) as u64 <= memory / 2);
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_pool_revokes_the_largest_share_but_the_oldest() {
+    fn full_pool_revokes_largest_share_except_oldest() {
         let memory = Arc::new(ScriptMemory::new(512 << 20));
         let (oldest, large, small) = (memory.lease(), memory.lease(), memory.lease());
         assert!(oldest.try_grow(150 * MIB) && large.try_grow(60 * MIB) && small.try_grow(MIB));
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn only_scripts_under_which_the_process_grew_are_stopped() {
+    fn only_growth_during_script_counts() {
         let memory = ScriptMemory::new(512 << 20);
         assert!(!memory.is_exhausted(100 << 20, 640 << 20));
         assert!(memory.is_exhausted(100 << 20, 641 << 20));

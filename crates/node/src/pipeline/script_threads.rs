@@ -76,15 +76,15 @@ impl SlowScripts {
         let call = call.cloned();
         let running = Running { begun: Instant::now(), call, is_killed: AtomicBool::new(false) };
         let running = Arc::new(running);
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|other| other.strong_count() > 0);
-        all.push(Arc::downgrade(&running));
+        let mut scripts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        scripts.retain(|other| other.strong_count() > 0);
+        scripts.push(Arc::downgrade(&running));
         running
     }
 
     fn all(&self) -> Vec<Arc<Running>> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.iter().filter_map(Weak::upgrade).collect()
+        let scripts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        scripts.iter().filter_map(Weak::upgrade).collect()
     }
 }
 
@@ -112,7 +112,7 @@ struct Limits {
     slow: Arc<SlowScripts>,
     pace: Pace,
     left: Duration,
-    /// The start time of the current script. `write_begun` is that of its enclosing write.
+    /// The start time of the current script. `write_started_at` is that of its enclosing write.
     begun: Instant,
     write_begun: Instant,
     /// The number of writes in this batch that have timed out.
@@ -130,9 +130,9 @@ struct Limits {
 }
 
 impl Limits {
-    fn begin_batch(&mut self, pace: Pace, left: Duration) {
+    fn begin_batch(&mut self, pace: Pace, time_left: Duration) {
         let now = Instant::now();
-        (self.pace, self.left, self.write_begun, self.put_off) = (pace, left, now, 0);
+        (self.pace, self.left, self.write_begun, self.put_off) = (pace, time_left, now, 0);
         self.resident_at_batch = self.resident.bytes(now);
     }
 
@@ -150,16 +150,16 @@ impl Limits {
         let now = Instant::now();
         let is_exhausted =
             self.memory.is_exhausted(self.resident_at_batch, self.resident.bytes(now));
-        let write_took = now - self.write_begun;
-        if let Some(most) = self.pace.most() {
-            let most = if self.put_off < PUT_OFF_AT_FULL_TIME { most } else { most / 10 };
-            let is_late = now - self.begun > most || write_took > QUICK_WRITE_MAX;
+        let write_elapsed = now - self.write_begun;
+        if let Some(limit) = self.pace.most() {
+            let limit = if self.put_off < PUT_OFF_AT_FULL_TIME { limit } else { limit / 10 };
+            let is_late = now - self.begun > limit || write_elapsed > QUICK_WRITE_MAX;
             self.put_off += u32::from(is_late);
             return (is_late || is_exhausted).then_some(Stop::Later);
         }
         let text = if self.is_killed() {
             "ERR Script killed by user with SCRIPT KILL..."
-        } else if write_took > self.left {
+        } else if write_elapsed > self.left {
             "ERR Script ended since it has run for 5 seconds"
         } else if is_exhausted {
             "ERR not enough memory: the node has exceeded its `memory` setting while the script ran"
@@ -208,8 +208,8 @@ impl Control for ScriptControl {
         Ok(())
     }
 
-    fn called(&mut self, database: u8, words: &[Bytes]) {
-        self.0.borrow_mut().trace.called(&self.1, database, words);
+    fn called(&mut self, database: u8, args: &[Bytes]) {
+        self.0.borrow_mut().trace.called(&self.1, database, args);
     }
 
     fn log(&mut self, level: u8, text: String) {
@@ -227,15 +227,15 @@ impl Control for ScriptControl {
     }
 
     fn kill(&mut self, functions: bool) -> bool {
-        let mut meant = self.0.borrow().slow.all();
-        meant.retain(|running| running.call.is_some() == functions);
-        meant.iter().for_each(|running| running.is_killed.store(true, Ordering::Relaxed));
-        !meant.is_empty()
+        let mut targets = self.0.borrow().slow.all();
+        targets.retain(|running| running.call.is_some() == functions);
+        targets.iter().for_each(|running| running.is_killed.store(true, Ordering::Relaxed));
+        !targets.is_empty()
     }
 
     fn running(&mut self) -> Option<functions::Running> {
-        let all = self.0.borrow().slow.all();
-        let functions = all.iter().filter(|running| running.call.is_some());
+        let scripts = self.0.borrow().slow.all();
+        let functions = scripts.iter().filter(|running| running.call.is_some());
         let longest = functions.min_by_key(|running| running.begun)?;
         let millis = longest.begun.elapsed().as_millis() as u64;
         Some(functions::Running { call: longest.call.clone()?, millis })
@@ -278,7 +278,8 @@ impl Runner {
     }
 
     fn run(&self, engine: &mut Option<(Engine, Rc<RefCell<Limits>>)>, work: ScriptBatch) {
-        let ScriptBatch { group, batch, term, log_time, pace, left, is_full, writes } = work;
+        let ScriptBatch { group, batch, term, log_time, pace, left: time_left, is_full, writes } =
+            work;
         // Recreate the interpreter: library variables can pin many times their size in fragmented
         // pages.
         engine.take_if(|(_, limits)| limits.borrow_mut().has_outgrown_node());
@@ -288,20 +289,20 @@ impl Runner {
         let may_wait = pace == Pace::Slow;
         let engine = engine.as_mut().filter(|_| may_wait || !self.states.is_lent(group));
         let mut trace = ScriptTrace::default();
-        let (entry, fates) = match engine {
+        let (entry, outcomes) = match engine {
             Some((engine, limits)) => {
-                limits.borrow_mut().begin_batch(pace, left);
+                limits.borrow_mut().begin_batch(pace, time_left);
                 let state = GroupState { states: &*self.states, group, may_wait, is_full };
                 let bytes_max = self.node.settings.entry_bytes_max();
-                let rehearsed =
+                let speculated =
                     engine.batch(|engine| speculate(&state, engine, log_time, bytes_max, &writes));
                 trace = limits.borrow_mut().trace.take();
-                rehearsed
+                speculated
             }
             None => (None, writes.iter().map(|_| Err(SpeculationFailure::Slow)).collect()),
         };
-        let rehearsal = Speculation { batch, term, entry, fates };
-        self.node.events.send(Input::Rehearsed { group, rehearsal, trace });
+        let speculation = Speculation { batch, term, entry, fates: outcomes };
+        self.node.events.send(Input::Rehearsed { group, rehearsal: speculation, trace });
     }
 
     /// Runs a slow script on a dedicated thread.
@@ -316,14 +317,14 @@ impl Runner {
         let thread = thread::Builder::new().name("slow script".into()).stack_size(STACK_BYTES);
         if let Err(error) = thread.spawn(run) {
             warn!(%error, "cannot start a thread for a script");
-            let rehearsal = Speculation {
+            let speculation = Speculation {
                 batch,
                 term,
                 entry: None,
                 fates: vec![Err(SpeculationFailure::Slow)],
             };
             let trace = ScriptTrace::default();
-            self.node.events.send(Input::Rehearsed { group, rehearsal, trace });
+            self.node.events.send(Input::Rehearsed { group, rehearsal: speculation, trace });
         }
     }
 }

@@ -9,7 +9,8 @@ use tracing::warn;
 use crate::runtime::clock;
 use crate::shared::Shared;
 
-/// The bytes of `MONITOR` and log lines that one batch of scripts may buffer. Further lines are dropped.
+/// The bytes of `MONITOR` and log lines that one batch of scripts may buffer. Further lines are
+/// dropped.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
 
 /// The per-line or per-argument overhead in the buffer.
@@ -27,14 +28,13 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    pub(crate) fn called(&mut self, node: &Shared, database: u8, words: &[Bytes]) {
-        if let Some(command) = CommandId::of(words) {
+    pub(crate) fn called(&mut self, node: &Shared, database: u8, args: &[Bytes]) {
+        if let Some(command) = CommandId::of(args) {
             *self.current.calls.entry(command).or_default() += 1;
         }
         let is_monitored = node.monitors.are_any() || node.monitors.are_elsewhere(clock::now());
-        if is_monitored && self.reserve(words.iter().map(|word| word.len() + OVERHEAD_BYTES).sum())
-        {
-            self.current.monitored.push((database, words.to_vec()));
+        if is_monitored && self.reserve(args.iter().map(|arg| arg.len() + OVERHEAD_BYTES).sum()) {
+            self.current.monitored.push((database, args.to_vec()));
         }
     }
 
@@ -74,8 +74,8 @@ pub(crate) fn emit(trace: &ScriptTrace, node: &Shared) {
     for (&command, &count) in &trace.calls {
         node.metrics.statistics.count_in_script(command, count);
     }
-    for (database, words) in &trace.monitored {
-        node.show_called(*database, words);
+    for (database, args) in &trace.monitored {
+        node.show_called(*database, args);
     }
     for (level, text) in &trace.log {
         kontiki_script::write_log(*level, text);

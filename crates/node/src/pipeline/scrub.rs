@@ -82,11 +82,11 @@ impl Scrubber {
     fn snapshots(&self) -> u64 {
         let snapshots = Snapshots::existing(RealDisk, &self.dir.join("snapshots"));
         let mut bytes = 0;
-        let all = snapshots.all().unwrap_or_else(|error| {
+        let files = snapshots.all().unwrap_or_else(|error| {
             unread(&self.dir, &error);
             Vec::new()
         });
-        for (group, id, path) in all {
+        for (group, id, path) in files {
             let read = snapshots.read(group, id).and_then(|mut snapshot| {
                 let size = snapshot.meta().bytes;
                 bytes += paced(usize::try_from(size).unwrap_or(usize::MAX));
@@ -130,9 +130,9 @@ impl Scrubber {
         bytes
     }
 
-    fn found(&self, what: &str) {
+    fn found(&self, detail: &str) {
         self.metrics.damaged_files.inc();
-        error!(what, "scrub found corruption");
+        error!(detail, "scrub found corruption");
     }
 }
 

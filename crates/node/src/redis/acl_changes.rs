@@ -16,13 +16,13 @@ impl Shared {
     /// [`KnownUsers::keep`](crate::clients::users::KnownUsers::keep) for `replaces`.
     pub(crate) fn cache_users(&self, users: Users, replaces: Option<u64>) {
         let users = Arc::new(users);
-        let Some(before) = self.users.keep(Arc::clone(&users), replaces) else { return };
-        self.registry.kill_users(|name, listens| match users.get(name.as_bytes()) {
+        let Some(previous) = self.users.keep(Arc::clone(&users), replaces) else { return };
+        self.registry.kill_users(|name, is_subscriber| match users.get(name.as_bytes()) {
             None => true,
-            Some(now) => {
-                let hears_less =
-                    before.get(name.as_bytes()).is_some_and(|one| !now.hears_as_much_as(one));
-                listens && hears_less
+            Some(user) => {
+                let lost_channels =
+                    previous.get(name.as_bytes()).is_some_and(|old| !user.hears_as_much_as(old));
+                is_subscriber && lost_channels
             }
         });
     }

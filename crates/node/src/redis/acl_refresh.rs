@@ -21,7 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reads the users whenever `Shared::users_are_stale` is signalled, until the node stops.
 pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
-    let refresh_all_along = async {
+    let refresh_loop = async {
         loop {
             node.users_are_stale.notified().await;
             // Each login reads the users itself. If none are cached, no connection has stale
@@ -33,7 +33,7 @@ pub(crate) async fn run(node: Arc<Shared>, mut stop: watch::Receiver<bool>) {
     };
     tokio::select! {
         _ = stop.changed() => {}
-        _ = refresh_all_along => {}
+        _ = refresh_loop => {}
     }
 }
 

@@ -91,9 +91,9 @@ fn live(node: &Shared) -> Vec<Setting> {
             Form::Number(1, 1_000_000),
             |node, max| {
                 let max = usize::try_from(number(max)).unwrap_or(usize::MAX);
-                node.settings.set_maxclients(max).map_err(|most| {
+                node.settings.set_maxclients(max).map_err(|limit| {
                     let line = "the operating system allows too few open files for that, try with";
-                    format!("{line} {most}")
+                    format!("{line} {limit}")
                 })
             },
         ),
@@ -151,9 +151,9 @@ fn live(node: &Shared) -> Vec<Setting> {
             "tracking-table-max-keys",
             node.messages.tracking().keys_max.to_string(),
             Form::Number(0, i64::MAX),
-            |node, most| {
-                let most = usize::try_from(number(most)).unwrap_or(usize::MAX);
-                node.with_tracking(&mut |all| all.limit(most));
+            |node, max| {
+                let max = usize::try_from(number(max)).unwrap_or(usize::MAX);
+                node.with_tracking(&mut |tracking| tracking.limit(max));
                 Ok(())
             },
         ),
@@ -167,7 +167,8 @@ fn number(text: &str) -> i64 {
 
 /// Returns the settings whose names match any of the patterns.
 pub(crate) fn get(node: &Shared, patterns: &[Bytes]) -> Vec<(String, String)> {
-    let patterns: Vec<Vec<u8>> = patterns.iter().map(|one| one.to_ascii_lowercase()).collect();
+    let patterns: Vec<Vec<u8>> =
+        patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
     let is_wanted = |setting: &Setting| {
         patterns.iter().any(|pattern| glob::matches(pattern, setting.name.as_bytes()))
     };
@@ -182,16 +183,16 @@ pub(crate) fn get(node: &Shared, patterns: &[Bytes]) -> Vec<(String, String)> {
 pub(crate) fn set(node: &Shared, changes: &[(String, Bytes)]) -> Result<(), String> {
     let settings = settings(node);
     let find = |name: &str| settings.iter().find(|setting| setting.name == name);
-    let failure = |name: &str, why: &str| {
-        format!("CONFIG SET failed (possibly related to argument '{name}') - {why}")
+    let failure = |name: &str, reason: &str| {
+        format!("CONFIG SET failed (possibly related to argument '{name}') - {reason}")
     };
     // Validate all names, then all values, before changing anything.
-    for (place, (name, _)) in changes.iter().enumerate() {
+    for (index, (name, _)) in changes.iter().enumerate() {
         if find(name).is_none() {
             let line = "Unknown option or number of arguments for CONFIG SET";
             return Err(format!("{line} - '{name}'"));
         }
-        if changes[..place].iter().any(|(before, _)| before == name) {
+        if changes[..index].iter().any(|(earlier, _)| earlier == name) {
             return Err(failure(name, "duplicate parameter"));
         }
     }
@@ -200,16 +201,16 @@ pub(crate) fn set(node: &Shared, changes: &[(String, Bytes)]) -> Result<(), Stri
         let Some(setting) = find(name) else { continue };
         match setting.change(&String::from_utf8_lossy(value)) {
             Ok(change) => planned.extend(change.map(|change| (name, change))),
-            Err(why) => return Err(failure(name, &why)),
+            Err(reason) => return Err(failure(name, &reason)),
         }
     }
     // Apply the changes, and roll back the earlier ones if one fails.
-    for (place, (name, change)) in planned.iter().enumerate() {
-        if let Err(why) = change.make(node) {
-            for (_, change) in &planned[..place] {
+    for (index, (name, change)) in planned.iter().enumerate() {
+        if let Err(reason) = change.make(node) {
+            for (_, change) in &planned[..index] {
                 change.take_back(node)?;
             }
-            return Err(failure(name, &why));
+            return Err(failure(name, &reason));
         }
     }
     Ok(())

@@ -27,8 +27,8 @@ impl ControlMessage {
     /// Decodes a control message. Returns `None` for a client's message.
     pub(crate) fn of(message: &Message) -> Option<Self> {
         let Message { topic, channel, payload } = message;
-        let is_ours = *topic == Topic::Shard && channel == CHANNEL;
-        is_ours.then(|| match payload[..] {
+        let is_control = *topic == Topic::Shard && channel == CHANNEL;
+        is_control.then(|| match payload[..] {
             [ASKED] => Self::Asked,
             [CALLED, database, ..] => Self::Called(database, payload.slice(2..)),
             [USERS, ..] => Self::Users(payload.slice(1..)),
@@ -39,7 +39,7 @@ impl ControlMessage {
     pub(crate) fn message(self) -> Message {
         let payload = match self {
             Self::Asked => vec![ASKED],
-            Self::Called(database, words) => [&[CALLED, database], &words[..]].concat(),
+            Self::Called(database, args) => [&[CALLED, database], &args[..]].concat(),
             Self::Users(users) => [&[USERS], &users[..]].concat(),
             Self::Unknown => Vec::new(),
         };

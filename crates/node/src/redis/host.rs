@@ -26,23 +26,24 @@ use crate::shared::Shared;
 
 impl Shared {
     /// Sends a command to this node's monitors.
-    pub(crate) fn show_command(&self, from: &str, database: u8, words: &[u8]) {
+    pub(crate) fn show_command(&self, from: &str, database: u8, args: &[u8]) {
         let limit = self.messages.limits().normal();
         self.monitors
-            .show((from, database), words, |all, line| self.registry.tell(all, line, limit));
+            .show((from, database), args, |ids, line| self.registry.tell(ids, line, limit));
     }
 
     /// Sends a script's command to the monitors on all nodes.
-    pub(crate) fn show_called(&self, database: u8, words: &[Bytes]) {
-        let (here, elsewhere) = (self.is_monitored(), self.monitors.are_elsewhere(clock::now()));
-        if here || elsewhere {
-            let words = quoted(words);
-            if here {
-                self.show_command("lua", database, &words);
+    pub(crate) fn show_called(&self, database: u8, args: &[Bytes]) {
+        let (is_local, is_remote) =
+            (self.is_monitored(), self.monitors.are_elsewhere(clock::now()));
+        if is_local || is_remote {
+            let args = quoted(args);
+            if is_local {
+                self.show_command("lua", database, &args);
             }
-            if elsewhere {
-                let called = ControlMessage::Called(database, words.into());
-                self.events.send(Input::Publish(called.message()));
+            if is_remote {
+                let command = ControlMessage::Called(database, args.into());
+                self.events.send(Input::Publish(command.message()));
             }
         }
     }
@@ -165,9 +166,9 @@ impl AccessControl for Shared {
         self.cache_users(users, Some(version));
     }
 
-    fn log_denial(&self, refused: Refused) {
-        let client = self.registry.list(&[refused.connection], None);
-        self.users.note(refused, client.trim_end().to_owned());
+    fn log_denial(&self, denial: Refused) {
+        let client = self.registry.list(&[denial.connection], None);
+        self.users.note(denial, client.trim_end().to_owned());
     }
 
     fn acl_log(&self, args: &[Bytes]) -> Reply {
@@ -220,8 +221,8 @@ impl PubSub for Shared {
     }
 
     fn with_tracking(&self, f: &mut dyn FnMut(&mut Tracking) -> TrackingNews) {
-        let news = f(&mut self.messages.tracking());
-        self.tell(news);
+        let invalidations = f(&mut self.messages.tracking());
+        self.tell(invalidations);
     }
 
     fn observes_key(&self, key: &[u8]) -> bool {

@@ -5,17 +5,17 @@
 //! missed, all keys are invalidated.
 
 use kontiki_kv::{ChangedKeys, EventFlags};
-use kontiki_replica::host::Topology;
 use kontiki_replica::TrackingNews;
+use kontiki_replica::host::Topology;
 use kontiki_types::{ClientId, Slot};
 
 use crate::shared::Shared;
 
 impl Shared {
     /// Delivers invalidations to clients.
-    pub(crate) fn tell(&self, news: TrackingNews) {
-        if !news.is_empty() {
-            self.registry.hear(news, self.messages.limits().subscribers());
+    pub(crate) fn tell(&self, invalidations: TrackingNews) {
+        if !invalidations.is_empty() {
+            self.registry.hear(invalidations, self.messages.limits().subscribers());
         }
     }
 
@@ -23,18 +23,18 @@ impl Shared {
     pub(crate) fn touch(&self, touched: ChangedKeys) {
         if !touched.is_empty() {
             let connection = |id: ClientId| {
-                let is_here = id == self.client_id(id.connection);
-                is_here.then_some(id.connection)
+                let is_local = id == self.client_id(id.connection);
+                is_local.then_some(id.connection)
             };
-            let news = self.messages.tracking().touch(touched, connection);
-            self.tell(news);
+            let invalidations = self.messages.tracking().touch(touched, connection);
+            self.tell(invalidations);
         }
     }
 
     /// Invalidates all keys, because changes may have been missed.
     pub(crate) fn miss_changes(&self) {
-        let news = self.messages.tracking().miss();
-        self.tell(news);
+        let invalidations = self.messages.tracking().miss();
+        self.tell(invalidations);
     }
 
     /// Handles a snapshot installation, which skips the invalidations and notifications of its

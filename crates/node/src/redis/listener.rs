@@ -108,18 +108,18 @@ fn accept(
     let stop = stop.clone();
     outbox.gauges.descriptor.store(stream.as_raw_fd(), Ordering::Relaxed);
     tokio::spawn(async move {
-        let wire = match kind.port {
+        let socket = match kind.port {
             Port::Plain => Ok(Wire::new(stream)),
             Port::Tls => greet(stream, &node, stop).await,
         };
-        let ended = match wire {
-            Ok(wire) => {
+        let result = match socket {
+            Ok(socket) => {
                 let client = node.client_id(id);
-                Session::new(wire, kind, (id, client), outbox, Arc::clone(&node)).run().await
+                Session::new(socket, kind, (id, client), outbox, Arc::clone(&node)).run().await
             }
             Err(error) => Err(error),
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             debug!(id, %peer, %error, "connection ended");
         }
         node.registry.close(id);
@@ -136,7 +136,7 @@ async fn greet(
 ) -> io::Result<Wire> {
     let tls = node.security.redis(node.settings.client_certificates).map_err(io::Error::other)?;
     tokio::select! {
-        greeted = tokio::time::timeout(HANDSHAKE_MAX, Wire::greet(stream, tls)) => greeted?,
+        result = tokio::time::timeout(HANDSHAKE_MAX, Wire::greet(stream, tls)) => result?,
         _ = stop.changed() => Err(io::ErrorKind::ConnectionAborted.into()),
     }
 }
@@ -177,22 +177,22 @@ struct Session {
 
 impl Session {
     fn new(
-        wire: Wire,
+        socket: Wire,
         kind: ListenerKind,
         (id, client): (u64, ClientId),
         outbox: Arc<Outbox>,
         node: Arc<Shared>,
     ) -> Self {
-        let open = node.authenticate(b"default", b"").is_none();
+        let is_authenticated = node.authenticate(b"default", b"").is_none();
         let mut parser = RequestParser::new(node.settings.request_limits());
-        parser.set_authenticated(open);
+        parser.set_authenticated(is_authenticated);
         let limits = node.settings.connection_limits();
-        let connection = Connection::new(id, client, open, limits)
+        let connection = Connection::new(id, client, is_authenticated, limits)
             .with_budget(node.transactions.clone())
             .with_reply_max(node.settings.output_bytes_max)
             .at(kind.port);
         Self {
-            wire,
+            wire: socket,
             connection: if kind.is_cluster { connection.on_cluster_port() } else { connection },
             parser,
             input: BytesMut::new(),
@@ -215,14 +215,14 @@ impl Session {
 
     async fn run(mut self) -> io::Result<()> {
         // The queue time of the oldest answer in the last batch, for the `reply` stage metric.
-        let mut answered = None;
+        let mut answered_at = None;
         loop {
             self.wait_on();
             self.advance()?;
             let reads_ahead = self.read_ahead();
-            if let Some(since) = answered.take() {
-                let took = clock::now().since(since);
-                self.node.metrics.stages.reply.observe(took.as_secs_f64());
+            if let Some(since) = answered_at.take() {
+                let elapsed = clock::now().since(since);
+                self.node.metrics.stages.reply.observe(elapsed.as_secs_f64());
             }
             let unread = self.unread();
             if self.connection.is_finished() && unread == 0 {
@@ -242,7 +242,7 @@ impl Session {
                 }
                 continue;
             }
-            let waits_until = self.connection.deadline().map(clock::timer_at);
+            let blocked_until = self.connection.deadline().map(clock::timer_at);
             let idle_at = self.idle_deadline();
             if idle_at.is_some_and(|at| at <= clock::now()) {
                 // Check the socket first: the node itself may have been too busy to read.
@@ -253,12 +253,13 @@ impl Session {
                 return Ok(());
             }
             let deadlines =
-                [close_at, self.output.look_at(), waits_until, idle_at.map(clock::timer_at)];
-            let look_at = deadlines.into_iter().flatten().min();
-            let turns_away = close_at.is_some() && self.turns_away();
+                [close_at, self.output.look_at(), blocked_until, idle_at.map(clock::timer_at)];
+            let wake_at = deadlines.into_iter().flatten().min();
+            let closes_on_input = close_at.is_some() && self.turns_away();
             let reads = self.accepts() || reads_ahead;
-            let wanted = self.parser.bytes_missing(&self.input).clamp(READ_BYTES, READ_BYTES_MAX);
-            self.input.reserve(wanted);
+            let read_bytes =
+                self.parser.bytes_missing(&self.input).clamp(READ_BYTES, READ_BYTES_MAX);
+            self.input.reserve(read_bytes);
             self.outbox.gauges.show(&mut self.connection, &self.input, unread, reads);
             let input = reads.then_some(&mut self.input);
             // Each arm only records its event. The top of the loop does the follow-up work for all
@@ -266,29 +267,29 @@ impl Session {
             tokio::select! {
                 ready = self.wire.ready(input, unread > 0) => match ready? {
                     Ready::Read(0) => return Ok(()),
-                    Ready::Read(_) if turns_away => return self.close().await,
+                    Ready::Read(_) if closes_on_input => return self.close().await,
                     Ready::Read(bytes) => self.arrives(bytes),
                     Ready::Writable => {}
                 },
-                () = until(look_at), if look_at.is_some() => {}
+                () = until(wake_at), if wake_at.is_some() => {}
                 () = self.writes.room.granted(), if self.writes.room.is_waited_for() => {}
                 () = self.output.place(), if self.output.waits_for_place() => {}
                 () = self.outbox.arrived() => {
-                    let taken = self.outbox.take(&mut self.answers, &mut self.heard);
-                    if !taken.goes_on {
+                    let drained = self.outbox.take(&mut self.answers, &mut self.heard);
+                    if !drained.goes_on {
                         return Ok(());
                     }
-                    answered = taken.since;
-                    self.connection.set_clock(taken.since.unwrap_or_default());
-                    self.has_put_off = taken.has_put_off;
+                    answered_at = drained.since;
+                    self.connection.set_clock(drained.since.unwrap_or_default());
+                    self.has_put_off = drained.has_put_off;
                     let before = self.requests.len();
                     let mut answers = std::mem::take(&mut self.answers);
                     answers.drain(..).for_each(|(ticket, delivery)| self.deliver(ticket, delivery));
                     self.answers = answers;
-                    self.has_heard |= !self.heard.is_empty() || !taken.told.is_empty();
-                    self.connection.output().extend_from_slice(&taken.told);
-                    self.heard.drain(..).for_each(|heard| self.connection.hear(&heard));
-                    if let Some(with_error) = taken.unblocked {
+                    self.has_heard |= !self.heard.is_empty() || !drained.told.is_empty();
+                    self.connection.output().extend_from_slice(&drained.told);
+                    self.heard.drain(..).for_each(|message| self.connection.hear(&message));
+                    if let Some(with_error) = drained.unblocked {
                         let requests = &mut self.requests;
                         self.connection.unblocked_by_client(with_error, &*self.node, requests);
                     }
@@ -310,9 +311,9 @@ impl Session {
             }
             Delivery::Discarded(bytes) => (None, bytes),
         };
-        let room = self.room_for_replies();
+        let free_bytes = self.room_for_replies();
         self.writes.end(ticket);
-        let fits = answer.is_some() && self.deferred.admits(ticket, bytes, room);
+        let fits = answer.is_some() && self.deferred.admits(ticket, bytes, free_bytes);
         if !fits && bytes <= bytes_max && self.deferred.defer(ticket, bytes) {
             return;
         }
@@ -330,8 +331,8 @@ impl Session {
         if self.deferred.is_empty() || self.unread() >= self.output.allowance() {
             return;
         }
-        let room = self.room_for_replies();
-        let retries = self.deferred.fetch(room);
+        let free_bytes = self.room_for_replies();
+        let retries = self.deferred.fetch(free_bytes);
         if !retries.is_empty() {
             self.node.events.send(Input::Retries { connection: self.connection.id(), retries });
         }

@@ -30,7 +30,7 @@ fn resolve(note: Option<&str>, configured: EventFlags) -> EventSetting {
         Some((EventSetting { version, flags: flags()? }, flags()?))
     };
     match note.and_then(parse) {
-        Some((stored, configured_then)) if configured_then == configured => stored,
+        Some((stored, previously_configured)) if previously_configured == configured => stored,
         Some((stored, _)) => EventSetting { version: stored.version + 1, flags: configured },
         None => EventSetting { version: 0, flags: configured },
     }
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_change_wins() {
+    fn latest_change_wins() {
         let [file, changed, set] =
             ["Ex", "", "KEA"].map(|text| EventFlags::parse(text).expect("flags"));
         assert_eq!(resolve(None, file), EventSetting { version: 0, flags: file });

@@ -63,13 +63,13 @@ impl Output {
     }
 
     /// Writes as much as the socket accepts: first the chunks, then `newest`.
-    pub(crate) fn write(&mut self, wire: &mut Wire, newest: &mut BytesMut) -> io::Result<()> {
-        while let Some(piece) = self.pieces.front_mut() {
-            let before = piece.len();
-            let written = write(wire, piece);
-            self.bytes -= before - piece.len();
-            self.taken += before - piece.len();
-            if before > piece.len() {
+    pub(crate) fn write(&mut self, stream: &mut Wire, newest: &mut BytesMut) -> io::Result<()> {
+        while let Some(chunk) = self.pieces.front_mut() {
+            let before = chunk.len();
+            let written = write(stream, chunk);
+            self.bytes -= before - chunk.len();
+            self.taken += before - chunk.len();
+            if before > chunk.len() {
                 self.taken_at = Instant::now();
             }
             if !written? {
@@ -78,7 +78,7 @@ impl Output {
             }
             self.pieces.pop_front();
         }
-        if !write(wire, newest)? {
+        if !write(stream, newest)? {
             self.keep(newest);
         }
         Ok(())
@@ -93,8 +93,8 @@ impl Output {
 
     /// Returns the unread bytes at which the connection stops being read.
     pub(crate) fn allowance(&self) -> usize {
-        let reads = || self.taken >= READS_BYTES && self.others_wait();
-        match self.has_place() && !reads() {
+        let should_yield = || self.taken >= READS_BYTES && self.others_wait();
+        match self.has_place() && !should_yield() {
             true => self.flow.output_max(),
             false => self.flow.output_pause(),
         }
@@ -165,9 +165,9 @@ impl Drop for Output {
 }
 
 /// Writes as much as the socket accepts. Returns whether everything was written.
-fn write(wire: &mut Wire, bytes: &mut BytesMut) -> io::Result<bool> {
+fn write(stream: &mut Wire, bytes: &mut BytesMut) -> io::Result<bool> {
     while !bytes.is_empty() {
-        match wire.try_write(bytes) {
+        match stream.try_write(bytes) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => bytes.advance(written),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(false),

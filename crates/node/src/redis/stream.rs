@@ -42,19 +42,19 @@ impl Wire {
     }
 
     /// Waits until bytes are read into `input`, if given, or until the stream is writable, if
-    /// `writes` is set. With neither, it never completes.
+    /// `wants_write` is set. With neither, it never completes.
     ///
     /// # Cancel safety
     /// A cancelled call has read nothing.
     pub(crate) async fn ready(
         &mut self,
         mut input: Option<&mut BytesMut>,
-        writes: bool,
+        wants_write: bool,
     ) -> io::Result<Ready> {
         poll_fn(|cx| {
             let stream = match self {
                 Self::Plain(stream) => stream,
-                Self::Tls(tls) => return tls.poll_ready(cx, input.as_deref_mut(), writes),
+                Self::Tls(tls) => return tls.poll_ready(cx, input.as_deref_mut(), wants_write),
             };
             if let Some(input) = input.as_deref_mut() {
                 // A short read makes the runtime clear the socket's readiness, which saves the
@@ -63,7 +63,7 @@ impl Wire {
                     return Poll::Ready(read.map(Ready::Read));
                 }
             }
-            if writes {
+            if wants_write {
                 return stream.poll_write_ready(cx).map_ok(|()| Ready::Writable);
             }
             Poll::Pending

@@ -1,8 +1,8 @@
 //! Pub/sub delivery to local subscribers, and their disconnection on message loss.
 
 use kontiki_kv::{EventFlags, Limit};
-use kontiki_replica::host::Monitoring;
 use kontiki_replica::Message;
+use kontiki_replica::host::Monitoring;
 use tracing::info;
 
 use crate::input::Input;
@@ -28,10 +28,11 @@ impl Shared {
 
     /// Delivers a message to its local subscribers, and returns their number.
     pub(crate) fn hear(&self, message: &Message) -> usize {
-        let mut heard = Vec::new();
-        let count = self.messages.lock().spread(message, |id, one| heard.push((id, one)));
-        if !heard.is_empty() {
-            self.registry.hear(heard, self.messages.limits().subscribers());
+        let mut deliveries = Vec::new();
+        let count =
+            self.messages.lock().spread(message, |id, delivery| deliveries.push((id, delivery)));
+        if !deliveries.is_empty() {
+            self.registry.hear(deliveries, self.messages.limits().subscribers());
         }
         count
     }
@@ -41,8 +42,8 @@ impl Shared {
         match ControlMessage::of(message) {
             None => drop(self.hear(message)),
             Some(ControlMessage::Asked) => self.monitors.subscribe_peer(clock::now()),
-            Some(ControlMessage::Called(database, words)) if self.is_monitored() => {
-                self.show_command("lua", database, &words);
+            Some(ControlMessage::Called(database, args)) if self.is_monitored() => {
+                self.show_command("lua", database, &args);
             }
             Some(ControlMessage::Users(users)) => self.receive_users(&users),
             Some(ControlMessage::Called(..) | ControlMessage::Unknown) => {}

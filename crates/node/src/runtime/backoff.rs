@@ -9,23 +9,23 @@ use tracing::info;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Retries `attempt` while it fails because `what` is in use, until the timeout.
+/// Retries `attempt` while it fails because `resource` is in use, until the timeout.
 pub(crate) async fn retry_while_in_use<T, E>(
-    what: &str,
-    is_held: impl Fn(&E) -> bool,
+    resource: &str,
+    is_in_use: impl Fn(&E) -> bool,
     mut attempt: impl FnMut() -> Result<T, E>,
 ) -> Result<T, E> {
-    let begun = Instant::now();
+    let start = Instant::now();
     let mut is_logged = false;
     loop {
         match attempt() {
-            Err(error) if is_held(&error) && begun.elapsed() < TIMEOUT => {
+            Err(error) if is_in_use(&error) && start.elapsed() < TIMEOUT => {
                 if !std::mem::replace(&mut is_logged, true) {
-                    info!("{what} is in use; waiting for the other process to exit");
+                    info!("{resource} is in use; waiting for the other process to exit");
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
-            done => return done,
+            result => return result,
         }
     }
 }
@@ -35,26 +35,26 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_another_process_holds_is_waited_for_but_not_for_ever() {
+    async fn retries_only_while_in_use() {
         let mut attempts = 0;
-        let got = retry_while_in_use(
-            "it",
-            |held: &bool| *held,
+        let succeeded = retry_while_in_use(
+            "the resource",
+            |in_use: &bool| *in_use,
             || {
                 attempts += 1;
                 if attempts < 3 { Err(true) } else { Ok(attempts) }
             },
         );
-        assert_eq!(got.await, Ok(3));
+        assert_eq!(succeeded.await, Ok(3));
         let mut attempts = 0;
-        let refused = retry_while_in_use(
-            "it",
-            |held: &bool| *held,
+        let failed = retry_while_in_use(
+            "the resource",
+            |in_use: &bool| *in_use,
             || {
                 attempts += 1;
                 Err::<(), _>(false)
             },
         );
-        assert_eq!((refused.await, attempts), (Err(false), 1));
+        assert_eq!((failed.await, attempts), (Err(false), 1));
     }
 }

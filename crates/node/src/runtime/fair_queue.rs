@@ -59,32 +59,33 @@ impl<T> FairQueue<T> {
         }
     }
 
-    /// Dequeues the next group's items, up to a total weight of `slice`, or `alone` if no other
-    /// group is runnable. Always takes at least one item. The rest waits for the group's next turn.
+    /// Dequeues the next group's items, up to a total weight of `slice`, or `uncontended_slice` if
+    /// no other group is runnable. Always takes at least one item. The rest waits for the group's
+    /// next turn.
     pub(crate) fn next(
         &mut self,
         slice: usize,
-        alone: usize,
+        uncontended_slice: usize,
         weight: impl Fn(&T) -> usize,
     ) -> Vec<T> {
-        let limit = if self.order.len() == 1 { alone } else { slice };
+        let limit = if self.order.len() == 1 { uncontended_slice } else { slice };
         let Some(group) = self.order.pop_front() else { return Vec::new() };
         let Some(queue) = self.queues.get_mut(&group) else { return Vec::new() };
-        let mut taken = Vec::new();
+        let mut items = Vec::new();
         let mut sum = 0usize;
         while let Some(item) = queue.front() {
             sum = sum.saturating_add(weight(item));
-            if sum > limit && !taken.is_empty() {
+            if sum > limit && !items.is_empty() {
                 break;
             }
-            taken.extend(queue.pop_front());
+            items.extend(queue.pop_front());
         }
         if queue.is_empty() {
             self.queues.remove(&group);
         } else {
             self.order.push_back(group);
         }
-        taken
+        items
     }
 }
 
@@ -92,76 +93,76 @@ impl<T> FairQueue<T> {
 mod tests {
     use super::*;
 
-    fn next(turns: &mut FairQueue<(u32, usize)>) -> Vec<(u32, usize)> {
-        turns.next(10, 100, |_| 1)
+    fn next(queue: &mut FairQueue<(u32, usize)>) -> Vec<(u32, usize)> {
+        queue.next(10, 100, |_| 1)
     }
 
     #[test]
-    fn a_busy_group_does_not_keep_others_waiting() {
-        let mut turns = FairQueue::default();
-        for at in 0..1000 {
-            turns.push(GroupId(1), (1, at));
+    fn busy_group_does_not_starve_others() {
+        let mut queue = FairQueue::default();
+        for index in 0..1000 {
+            queue.push(GroupId(1), (1, index));
         }
-        turns.push(GroupId(2), (2, 0));
-        turns.push(GroupId(3), (3, 0));
-        let first = next(&mut turns);
+        queue.push(GroupId(2), (2, 0));
+        queue.push(GroupId(3), (3, 0));
+        let first = next(&mut queue);
         assert_eq!(first.len(), 10);
-        assert_eq!(next(&mut turns), [(2, 0)]);
+        assert_eq!(next(&mut queue), [(2, 0)]);
         // A newcomer waits for only one slice of the busy group.
-        turns.push(GroupId(4), (4, 0));
-        assert_eq!(next(&mut turns), [(3, 0)]);
-        assert_eq!(next(&mut turns).len(), 10);
-        assert_eq!(next(&mut turns), [(4, 0)]);
+        queue.push(GroupId(4), (4, 0));
+        assert_eq!(next(&mut queue), [(3, 0)]);
+        assert_eq!(next(&mut queue).len(), 10);
+        assert_eq!(next(&mut queue), [(4, 0)]);
     }
 
     #[test]
-    fn what_is_held_waits_alone_and_goes_on_where_it_was() {
-        let mut turns = FairQueue::default();
-        turns.push(GroupId(1), (1, 1));
-        turns.push(GroupId(1), (1, 2));
-        turns.push(GroupId(2), (2, 0));
-        assert_eq!(turns.next(1, 1, |_| 1), [(1, 1)]);
-        turns.hold(GroupId(1));
-        turns.push(GroupId(1), (1, 3));
-        assert_eq!(next(&mut turns), [(2, 0)]);
-        assert!(turns.is_empty());
-        turns.release(GroupId(1), (1, 0));
-        assert_eq!(next(&mut turns), [(1, 0), (1, 2), (1, 3)]);
+    fn blocked_group_resumes_in_order() {
+        let mut queue = FairQueue::default();
+        queue.push(GroupId(1), (1, 1));
+        queue.push(GroupId(1), (1, 2));
+        queue.push(GroupId(2), (2, 0));
+        assert_eq!(queue.next(1, 1, |_| 1), [(1, 1)]);
+        queue.hold(GroupId(1));
+        queue.push(GroupId(1), (1, 3));
+        assert_eq!(next(&mut queue), [(2, 0)]);
+        assert!(queue.is_empty());
+        queue.release(GroupId(1), (1, 0));
+        assert_eq!(next(&mut queue), [(1, 0), (1, 2), (1, 3)]);
 
         // Items that were put back come first.
-        turns.push(GroupId(1), (1, 5));
-        turns.push(GroupId(1), (1, 6));
-        assert_eq!(turns.next(1, 1, |_| 1), [(1, 5)]);
-        turns.hold(GroupId(1));
-        turns.put_back(GroupId(1), [(1, 8), (1, 9)].into_iter());
-        assert!(turns.is_empty());
-        turns.release(GroupId(1), (1, 7));
-        assert_eq!(next(&mut turns), [(1, 7), (1, 8), (1, 9), (1, 6)]);
+        queue.push(GroupId(1), (1, 5));
+        queue.push(GroupId(1), (1, 6));
+        assert_eq!(queue.next(1, 1, |_| 1), [(1, 5)]);
+        queue.hold(GroupId(1));
+        queue.put_back(GroupId(1), [(1, 8), (1, 9)].into_iter());
+        assert!(queue.is_empty());
+        queue.release(GroupId(1), (1, 7));
+        assert_eq!(next(&mut queue), [(1, 7), (1, 8), (1, 9), (1, 6)]);
 
         // Work pushed while the group is blocked waits too.
-        turns.hold(GroupId(1));
-        turns.push(GroupId(1), (1, 4));
-        assert!(turns.is_empty());
-        turns.release(GroupId(1), (1, 0));
-        assert_eq!(next(&mut turns), [(1, 0), (1, 4)]);
-        assert!(turns.is_empty());
+        queue.hold(GroupId(1));
+        queue.push(GroupId(1), (1, 4));
+        assert!(queue.is_empty());
+        queue.release(GroupId(1), (1, 0));
+        assert_eq!(next(&mut queue), [(1, 0), (1, 4)]);
+        assert!(queue.is_empty());
     }
 
     #[test]
-    fn nothing_is_lost_and_a_groups_work_keeps_its_order() {
-        let mut turns = FairQueue::default();
-        for at in 0..500 {
+    fn preserves_order_within_group() {
+        let mut queue = FairQueue::default();
+        for index in 0..500 {
             for group in 0..7 {
-                if at % (group + 1) == 0 {
-                    turns.push(GroupId(group as u32), (group as u32, at));
+                if index % (group + 1) == 0 {
+                    queue.push(GroupId(group as u32), (group as u32, index));
                 }
             }
         }
         let mut seen: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
-        while !turns.is_empty() {
-            let some = next(&mut turns);
-            assert!(!some.is_empty());
-            some.into_iter().for_each(|(group, at)| seen.entry(group).or_default().push(at));
+        while !queue.is_empty() {
+            let items = next(&mut queue);
+            assert!(!items.is_empty());
+            items.into_iter().for_each(|(group, index)| seen.entry(group).or_default().push(index));
         }
         for (group, seen) in seen {
             let step = group as usize + 1;
@@ -170,12 +171,12 @@ mod tests {
     }
 
     #[test]
-    fn who_is_alone_takes_more_at_once_and_one_heavy_item_goes_alone() {
-        let mut turns = FairQueue::default();
-        (0..300).for_each(|at| turns.push(GroupId(1), (1, at)));
-        assert_eq!(next(&mut turns).len(), 100);
-        turns.push(GroupId(2), (2, 0));
-        assert_eq!(turns.next(10, 100, |_| 1_000).len(), 1);
-        assert_eq!(turns.next(10, 100, |_| 1_000), [(2, 0)]);
+    fn slice_depends_on_contention_and_weight() {
+        let mut queue = FairQueue::default();
+        (0..300).for_each(|index| queue.push(GroupId(1), (1, index)));
+        assert_eq!(next(&mut queue).len(), 100);
+        queue.push(GroupId(2), (2, 0));
+        assert_eq!(queue.next(10, 100, |_| 1_000).len(), 1);
+        assert_eq!(queue.next(10, 100, |_| 1_000), [(2, 0)]);
     }
 }

@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everything_that_waits_comes_at_once() {
+    fn receive_drains_all_items() {
         let (sender, receiver) = mailbox();
         sender.send_all([1, 2]);
         sender.send(3);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleeping_receiver_is_woken() {
+    fn send_wakes_receiver() {
         let (sender, receiver) = mailbox();
         let thread = std::thread::spawn(move || {
             let mut items = Vec::new();
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_ends() {
+    fn receive_times_out() {
         let (_sender, receiver) = mailbox::<u8>();
         let mut items = Vec::new();
         receiver.receive(&mut items, Some(Duration::from_millis(1)));

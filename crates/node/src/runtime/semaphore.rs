@@ -32,7 +32,7 @@ impl Pool {
 
     /// Returns whether any request is waiting.
     pub(crate) fn is_wanted(&self) -> bool {
-        self.lock().queue.iter().any(|(_, waits)| !waits.is_closed())
+        self.lock().queue.iter().any(|(_, waiter)| !waiter.is_closed())
     }
 
     pub(crate) fn set_limit(self: &Arc<Self>, limit: usize) {
@@ -45,21 +45,21 @@ impl Pool {
         let mut granted = Vec::new();
         let mut state = self.lock();
         state.used -= amount;
-        while let Some((amount, waits)) = state.queue.pop_front() {
-            if waits.is_closed() {
+        while let Some((amount, waiter)) = state.queue.pop_front() {
+            if waiter.is_closed() {
                 continue;
             }
             if !state.fits(amount) {
-                state.queue.push_front((amount, waits));
+                state.queue.push_front((amount, waiter));
                 break;
             }
             state.used += amount;
-            granted.push((amount, waits));
+            granted.push((amount, waiter));
         }
         drop(state);
-        for (amount, waits) in granted {
+        for (amount, waiter) in granted {
             // If the waiter has just gone, dropping the permit releases it.
-            drop(waits.send(Permit { pool: Arc::clone(self), amount }));
+            drop(waiter.send(Permit { pool: Arc::clone(self), amount }));
         }
     }
 }
@@ -86,7 +86,7 @@ pub(crate) struct Reservation {
 impl Reservation {
     /// Returns the amount held.
     pub(crate) fn amount(&self) -> usize {
-        self.held.as_ref().map_or(0, |part| part.amount)
+        self.held.as_ref().map_or(0, |permit| permit.amount)
     }
 
     pub(crate) fn is_waited_for(&self) -> bool {
@@ -96,29 +96,29 @@ impl Reservation {
     /// Releases anything held beyond `amount`.
     pub(crate) fn shrink(&mut self, amount: usize) {
         match &mut self.held {
-            Some(part) if amount > 0 => {
-                let surplus = part.amount.saturating_sub(amount);
+            Some(permit) if amount > 0 => {
+                let surplus = permit.amount.saturating_sub(amount);
                 if surplus > 0 {
-                    part.amount -= surplus;
-                    part.pool.give_back(surplus);
+                    permit.amount -= surplus;
+                    permit.pool.give_back(surplus);
                 }
             }
             held => *held = None,
         }
     }
 
-    /// Acquires `more` if it is available and no request is waiting, and returns whether it did.
+    /// Acquires `amount` if it is available and no request is waiting, and returns whether it did.
     /// Otherwise queues a request, which [`Reservation::granted`] awaits.
-    pub(crate) fn take(&mut self, pool: &Arc<Pool>, more: usize) -> bool {
+    pub(crate) fn take(&mut self, pool: &Arc<Pool>, amount: usize) -> bool {
         let mut state = pool.lock();
-        if state.queue.is_empty() && state.fits(more) {
-            state.used += more;
+        if state.queue.is_empty() && state.fits(amount) {
+            state.used += amount;
             drop(state);
-            self.add(Permit { pool: Arc::clone(pool), amount: more });
+            self.add(Permit { pool: Arc::clone(pool), amount: amount });
             return true;
         }
         let (sender, receiver) = oneshot::channel();
-        state.queue.push_back((more, sender));
+        state.queue.push_back((amount, sender));
         self.waiting = Some(receiver);
         false
     }
@@ -132,17 +132,17 @@ impl Reservation {
     /// request keeps its position in the queue.
     pub(crate) async fn granted(&mut self) {
         let Some(waiting) = &mut self.waiting else { return pending().await };
-        let more = waiting.await;
+        let permit = waiting.await;
         self.waiting = None;
-        if let Ok(more) = more {
-            self.add(more);
+        if let Ok(permit) = permit {
+            self.add(permit);
         }
     }
 
-    fn add(&mut self, mut more: Permit) {
+    fn add(&mut self, mut permit: Permit) {
         match &mut self.held {
-            Some(held) => held.amount += std::mem::take(&mut more.amount),
-            none => *none = Some(more),
+            Some(held) => held.amount += std::mem::take(&mut permit.amount),
+            slot => *slot = Some(permit),
         }
     }
 }
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn parts_are_given_in_the_order_asked_for() {
+    async fn grants_in_fifo_order() {
         let pool = Pool::new(10);
         let (mut first, mut second, mut third) = Default::default();
         assert!(Reservation::take(&mut first, &pool, 8));
@@ -168,13 +168,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_part_that_is_larger_than_the_whole_goes_alone() {
+    async fn oversized_request_is_granted_alone() {
         let pool = Pool::new(10);
-        let (mut small, mut large, mut gone) = Default::default();
+        let (mut small, mut large, mut cancelled) = Default::default();
         assert!(Reservation::take(&mut small, &pool, 1));
-        assert!(!Reservation::take(&mut gone, &pool, 20));
+        assert!(!Reservation::take(&mut cancelled, &pool, 20));
         assert!(!Reservation::take(&mut large, &pool, 20));
-        drop(gone);
+        drop(cancelled);
         drop(small);
         large.granted().await;
         assert!(!Reservation::take(&mut Reservation::default(), &pool, 1));

@@ -27,8 +27,8 @@ pub(crate) struct MigrationWakeups {
 }
 
 impl MigrationWakeups {
-    pub(crate) fn tell(&self, news: Wakeup) {
-        self.news.lock().unwrap_or_else(PoisonError::into_inner).push(news);
+    pub(crate) fn tell(&self, wakeup: Wakeup) {
+        self.news.lock().unwrap_or_else(PoisonError::into_inner).push(wakeup);
         self.arrived.notify_one();
     }
 

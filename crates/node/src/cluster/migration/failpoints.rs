@@ -34,15 +34,15 @@ impl Failpoints {
     /// Waits while the stage's failpoint is set.
     pub(super) async fn pass(&self, side: Side, stage: Stage) {
         let name = format!("{}-{stage}", side_name(side));
-        let held = self.dir.join(&name);
-        if !held.exists() {
+        let failpoint = self.dir.join(&name);
+        if !failpoint.exists() {
             return;
         }
-        let note = self.dir.join(format!("{name}.{}", self.node));
-        if let Err(error) = std::fs::write(&note, []) {
-            warn!(%error, path = %note.display(), "cannot create the migration failpoint marker");
+        let marker = self.dir.join(format!("{name}.{}", self.node));
+        if let Err(error) = std::fs::write(&marker, []) {
+            warn!(%error, path = %marker.display(), "cannot create the migration failpoint marker");
         }
-        while held.exists() {
+        while failpoint.exists() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -53,21 +53,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_stage_is_held_as_long_as_its_file_is_there() {
+    async fn stage_blocks_while_file_exists() {
         let dir = std::env::temp_dir().join(format!("kontiki-stops-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
-        let stops = Failpoints::new(Some(dir.clone()), NodeId(3)).unwrap();
-        stops.pass(Side::Source, Stage::Frozen).await;
+        let failpoints = Failpoints::new(Some(dir.clone()), NodeId(3)).unwrap();
+        failpoints.pass(Side::Source, Stage::Frozen).await;
         let file = dir.join("source-frozen");
         std::fs::write(&file, []).unwrap();
-        stops.pass(Side::Target, Stage::Committed).await;
+        failpoints.pass(Side::Target, Stage::Committed).await;
         let release = async {
             while !dir.join("source-frozen.3").exists() {
                 tokio::task::yield_now().await;
             }
             std::fs::remove_file(&file).unwrap();
         };
-        tokio::join!(stops.pass(Side::Source, Stage::Frozen), release);
+        tokio::join!(failpoints.pass(Side::Source, Stage::Frozen), release);
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -27,135 +27,135 @@ fn routing_table(leaders: &[u64]) -> RoutingTable {
 
 /// Polls once per second, like the event loop, and returns the logged lines with their times.
 fn look(
-    reports: &mut EventLog,
+    log: &mut EventLog,
     seconds: std::ops::Range<u64>,
     routing: &RoutingTable,
     ahead: Option<i64>,
 ) -> Vec<(u64, String)> {
     let lines = |second| {
-        let logged = reports.look(routing, ahead, at(second));
+        let logged = log.look(routing, ahead, at(second));
         logged.into_iter().map(move |line| (second, line)).collect::<Vec<_>>()
     };
     seconds.flat_map(lines).collect()
 }
 
 #[test]
-fn an_ordinary_start_and_an_ordinary_day_say_nothing() {
-    let mut reports = EventLog::default();
+fn normal_operation_logs_nothing() {
+    let mut log = EventLog::default();
     // The other nodes start a little later, and leaders are then rebalanced.
-    reports.peer(PeerEvent::Disconnected(TWO, "refused".to_owned()), at(0));
-    assert_eq!(look(&mut reports, 0..4, &routing_table(&[0]), None), []);
-    reports.peer(PeerEvent::Connected(TWO), at(4));
-    assert_eq!(look(&mut reports, 4..8, &routing_table(&[2]), Some(-3)), []);
-    assert_eq!(look(&mut reports, 8..86_400, &routing_table(&[1]), Some(40)), []);
+    log.peer(PeerEvent::Disconnected(TWO, "refused".to_owned()), at(0));
+    assert_eq!(look(&mut log, 0..4, &routing_table(&[0]), None), []);
+    log.peer(PeerEvent::Connected(TWO), at(4));
+    assert_eq!(look(&mut log, 4..8, &routing_table(&[2]), Some(-3)), []);
+    assert_eq!(look(&mut log, 8..86_400, &routing_table(&[1]), Some(40)), []);
 }
 
 #[test]
-fn a_cluster_that_does_not_form_is_told_of() {
-    let mut reports = EventLog::default();
-    let said = look(&mut reports, 0..100, &routing_table(&[0]), None);
+fn logs_cluster_that_does_not_form() {
+    let mut log = EventLog::default();
+    let lines = look(&mut log, 0..100, &routing_table(&[0]), None);
     let line = "some keys are unavailable through this node: no leader is known of group 1";
-    assert_eq!(said, [(15, line.to_owned())]);
+    assert_eq!(lines, [(15, line.to_owned())]);
 }
 
 #[test]
-fn a_lost_majority_is_told_once_each_hour_and_when_it_is_over() {
-    let mut reports = EventLog::default();
-    look(&mut reports, 0..20, &routing_table(&[1]), None);
-    let said = look(&mut reports, 20..4_000, &routing_table(&[0]), None);
-    assert_eq!(said.iter().map(|(second, _)| *second).collect::<Vec<_>>(), [23, 3_623]);
-    assert!(said[1].1.ends_with(", for 3603 s"), "{said:?}");
-    let said = look(&mut reports, 4_000..5_000, &routing_table(&[1]), None);
+fn logs_outage_hourly_and_on_recovery() {
+    let mut log = EventLog::default();
+    look(&mut log, 0..20, &routing_table(&[1]), None);
+    let lines = look(&mut log, 20..4_000, &routing_table(&[0]), None);
+    assert_eq!(lines.iter().map(|(second, _)| *second).collect::<Vec<_>>(), [23, 3_623]);
+    assert!(lines[1].1.ends_with(", for 3603 s"), "{lines:?}");
+    let lines = look(&mut log, 4_000..5_000, &routing_table(&[1]), None);
     let line = "all keys are available through this node again, after 3980 s";
-    assert_eq!(said, [(4_002, line.to_owned())]);
+    assert_eq!(lines, [(4_002, line.to_owned())]);
     // A slow election is not an outage.
-    assert_eq!(look(&mut reports, 5_000..5_003, &routing_table(&[0]), None), []);
-    assert_eq!(look(&mut reports, 5_003..6_000, &routing_table(&[1]), None), []);
+    assert_eq!(look(&mut log, 5_000..5_003, &routing_table(&[0]), None), []);
+    assert_eq!(look(&mut log, 5_003..6_000, &routing_table(&[1]), None), []);
 }
 
 #[test]
-fn what_comes_and_goes_is_told_less_and_less_often() {
-    let mut reports = EventLog::default();
-    look(&mut reports, 0..20, &routing_table(&[1]), None);
-    let mut said = Vec::new();
-    for turn in 0..4_320 {
-        let begun = 20 + turn * 20;
-        said.extend(look(&mut reports, begun..begun + 10, &routing_table(&[0]), None));
-        said.extend(look(
-            &mut reports,
-            begun + 10..begun + 20,
-            &routing_table(&[2 + turn % 2]),
+fn flapping_condition_is_damped() {
+    let mut log = EventLog::default();
+    look(&mut log, 0..20, &routing_table(&[1]), None);
+    let mut lines = Vec::new();
+    for cycle in 0..4_320 {
+        let start = 20 + cycle * 20;
+        lines.extend(look(&mut log, start..start + 10, &routing_table(&[0]), None));
+        lines.extend(look(
+            &mut log,
+            start + 10..start + 20,
+            &routing_table(&[2 + cycle % 2]),
             None,
         ));
     }
-    let keys = said.iter().filter(|(_, line)| line.contains("keys")).count();
-    assert!((3..40).contains(&keys), "{keys} lines in a day: {said:#?}");
-    let elections = said.len() - keys;
+    let keys = lines.iter().filter(|(_, line)| line.contains("keys")).count();
+    assert!((3..40).contains(&keys), "{keys} lines in a day: {lines:#?}");
+    let elections = lines.len() - keys;
     assert!((3..200).contains(&elections), "{elections} lines in a day");
 }
 
 #[test]
-fn elections_are_told_in_one_line() {
-    let mut reports = EventLog::default();
-    look(&mut reports, 0..20, &routing_table(&[1, 1, 2]), None);
-    let said = look(&mut reports, 20..40, &routing_table(&[3, 1, 2]), None);
-    assert_eq!(said, [(20, "leader changed: node 3 leads group 1, previously node 1".to_owned())]);
-    let said = look(&mut reports, 40..60, &routing_table(&[2, 2, 3]), None);
+fn leader_changes_share_one_line() {
+    let mut log = EventLog::default();
+    look(&mut log, 0..20, &routing_table(&[1, 1, 2]), None);
+    let lines = look(&mut log, 20..40, &routing_table(&[3, 1, 2]), None);
+    assert_eq!(lines, [(20, "leader changed: node 3 leads group 1, previously node 1".to_owned())]);
+    let lines = look(&mut log, 40..60, &routing_table(&[2, 2, 3]), None);
     let line = "leader changed in 3 groups: node 2 leads 2 of them, node 3 leads 1 of them";
-    assert_eq!(said, [(40, line.to_owned())]);
+    assert_eq!(lines, [(40, line.to_owned())]);
 }
 
 #[test]
-fn peers_that_are_refused_or_out_of_reach_are_told_of() {
-    let mut reports = EventLog::default();
+fn logs_rejected_and_unreachable_peers() {
+    let mut log = EventLog::default();
     let healthy = routing_table(&[1]);
     let refused = |why: &str| PeerEvent::Refused(THREE, why.to_owned());
-    let mut said = Vec::new();
+    let mut lines = Vec::new();
     for second in 0..100 {
         if second % 10 == 0 {
-            reports.peer(refused("another cluster"), at(second));
+            log.peer(refused("another cluster"), at(second));
         }
-        said.extend(look(&mut reports, second..second + 1, &healthy, None));
+        lines.extend(look(&mut log, second..second + 1, &healthy, None));
     }
     let line = "rejecting a peer that claims to be node 3: another cluster";
-    assert_eq!(said, [(0, line.to_owned())]);
-    let said = look(&mut reports, 100..200, &healthy, None);
-    assert_eq!(said.len(), 1, "{said:?}");
-    assert!(said[0].1.starts_with("no longer rejecting a peer that claims to be node 3"));
+    assert_eq!(lines, [(0, line.to_owned())]);
+    let lines = look(&mut log, 100..200, &healthy, None);
+    assert_eq!(lines.len(), 1, "{lines:?}");
+    assert!(lines[0].1.starts_with("no longer rejecting a peer that claims to be node 3"));
 
-    reports.peer(PeerEvent::RefusedBy(TWO, "wrong credentials".to_owned()), at(200));
+    log.peer(PeerEvent::RefusedBy(TWO, "wrong credentials".to_owned()), at(200));
     let line = "node 2 rejects this node: wrong credentials".to_owned();
-    assert_eq!(look(&mut reports, 200..300, &healthy, None), [(200, line)]);
-    reports.peer(PeerEvent::Connected(TWO), at(300));
-    assert_eq!(look(&mut reports, 300..400, &healthy, None).len(), 1);
+    assert_eq!(look(&mut log, 200..300, &healthy, None), [(200, line)]);
+    log.peer(PeerEvent::Connected(TWO), at(300));
+    assert_eq!(look(&mut log, 300..400, &healthy, None).len(), 1);
 
-    reports.peer(PeerEvent::Disconnected(TWO, "invalid certificate".to_owned()), at(400));
+    log.peer(PeerEvent::Disconnected(TWO, "invalid certificate".to_owned()), at(400));
     let line = "node 2 is unreachable: invalid certificate".to_owned();
-    assert_eq!(look(&mut reports, 400..500, &healthy, None), [(405, line)]);
+    assert_eq!(look(&mut log, 400..500, &healthy, None), [(405, line)]);
     // The node is removed from the cluster.
-    reports.forget(TWO);
-    assert_eq!(look(&mut reports, 500..5_000, &healthy, None), []);
+    log.forget(TWO);
+    assert_eq!(look(&mut log, 500..5_000, &healthy, None), []);
 }
 
 #[test]
-fn a_clock_that_is_far_off_is_told_of() {
-    let mut reports = EventLog::default();
+fn logs_clock_skew() {
+    let mut log = EventLog::default();
     let healthy = routing_table(&[1]);
-    assert_eq!(look(&mut reports, 0..100, &healthy, Some(4_999)), []);
+    assert_eq!(look(&mut log, 0..100, &healthy, Some(4_999)), []);
     let day = 86_400_000;
-    let said = look(&mut reports, 100..200, &healthy, Some(-day));
+    let lines = look(&mut log, 100..200, &healthy, Some(-day));
     let line = "this node's clock is 86400 s behind the clocks of most nodes".to_owned();
-    assert_eq!(said, [(110, line)]);
-    assert_eq!(look(&mut reports, 200..300, &healthy, None).len(), 1);
+    assert_eq!(lines, [(110, line)]);
+    assert_eq!(look(&mut log, 200..300, &healthy, None).len(), 1);
     // Stale clock samples after this node was paused.
-    assert_eq!(look(&mut reports, 300..305, &healthy, Some(day)), []);
+    assert_eq!(look(&mut log, 300..305, &healthy, Some(day)), []);
 }
 
 #[test]
-fn made_up_callers_are_bounded() {
-    let mut reports = EventLog::default();
+fn rejected_peers_are_bounded() {
+    let mut log = EventLog::default();
     for node in 0..1_000 {
-        reports.peer(PeerEvent::Refused(NodeId(node), "unknown".to_owned()), at(0));
+        log.peer(PeerEvent::Refused(NodeId(node), "unknown".to_owned()), at(0));
     }
-    assert_eq!(reports.look(&routing_table(&[1]), None, at(0)).len(), CALLERS_MAX);
+    assert_eq!(log.look(&routing_table(&[1]), None, at(0)).len(), CALLERS_MAX);
 }

@@ -22,10 +22,10 @@ impl Throttle {
         if self.bytes_per_second == 0 {
             return Duration::ZERO;
         }
-        let begin = self.through_at.max(now);
+        let start = self.through_at.max(now);
         let seconds = bytes as f64 / self.bytes_per_second as f64;
-        self.through_at = begin + Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
-        begin.since(now)
+        self.through_at = start + Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+        start.since(now)
     }
 }
 
@@ -36,7 +36,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn bytes_go_at_the_rate() {
+    fn paces_bytes_at_rate() {
         let mut throttle = Throttle::new(1000);
         let start = Instant(0) + Duration::from_secs(5);
         assert_eq!(throttle.take(start, 500), Duration::ZERO);
@@ -49,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn no_rate_is_no_limit() {
+    fn zero_rate_is_unlimited() {
         let mut throttle = Throttle::new(0);
         assert_eq!(throttle.take(Instant(0), u64::MAX), Duration::ZERO);
         assert_eq!(throttle.take(Instant(0), 1), Duration::ZERO);

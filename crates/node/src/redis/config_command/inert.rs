@@ -87,15 +87,15 @@ const ALIASES: &[(&str, &str)] = &[
 /// Returns all no-op settings, including aliases.
 pub(super) fn settings(node: &Shared) -> Vec<Setting> {
     let values = node.remembered.lock().unwrap_or_else(PoisonError::into_inner);
-    let own = SETTINGS.iter().map(|row| (row.0, row));
-    let older = ALIASES.iter().filter_map(|(older, name)| {
-        Some((*older, SETTINGS.iter().find(|(known, ..)| known == name)?))
+    let current = SETTINGS.iter().map(|row| (row.0, row));
+    let aliases = ALIASES.iter().filter_map(|(alias, name)| {
+        Some((*alias, SETTINGS.iter().find(|(canonical, ..)| canonical == name)?))
     });
-    let setting = |(name, &(known, value, form)): (&'static str, &Row)| {
-        let value = values.get(known).map_or(value, String::as_str).to_owned();
-        Setting { name, value, form, effect: Effect::Remembered(known) }
+    let setting = |(name, &(canonical, value, form)): (&'static str, &Row)| {
+        let value = values.get(canonical).map_or(value, String::as_str).to_owned();
+        Setting { name, value, form, effect: Effect::Remembered(canonical) }
     };
-    let mut all: Vec<Setting> = own.chain(older).map(setting).collect();
+    let mut all: Vec<Setting> = current.chain(aliases).map(setting).collect();
     // Every write reaches this many other replicas before it is acknowledged.
     let replicas = Form::Number(0, node.replicas_in_quorum() as i64);
     for name in ["min-replicas-to-write", "min-slaves-to-write"] {

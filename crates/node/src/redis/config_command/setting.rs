@@ -83,12 +83,12 @@ impl Form {
             },
             Self::Word(words) => {
                 let known = words.split(", ").find(|word| word.eq_ignore_ascii_case(text));
-                let refusal = || format!("argument(s) must be one of the following: {words}");
-                known.map(str::to_owned).ok_or_else(refusal)
+                let error = || format!("argument(s) must be one of the following: {words}");
+                known.map(str::to_owned).ok_or_else(error)
             }
-            Self::Number(least, most) => match text.parse::<i64>() {
-                Ok(number) if (least..=most).contains(&number) => Ok(number.to_string()),
-                Ok(_) => Err(format!("argument must be between {least} and {most} inclusive")),
+            Self::Number(min, max) => match text.parse::<i64>() {
+                Ok(number) if (min..=max).contains(&number) => Ok(number.to_string()),
+                Ok(_) => Err(format!("argument must be between {min} and {max} inclusive")),
                 Err(_) => Err("argument couldn't be parsed into an integer".to_owned()),
             },
             Self::Memory => match memory(text) {
@@ -102,7 +102,7 @@ impl Form {
             },
             Self::Pairs => {
                 let numbers = text.split_ascii_whitespace().map(str::parse::<u32>);
-                let are_numbers = numbers.clone().all(|number| number.is_ok_and(|one| one > 0));
+                let are_numbers = numbers.clone().all(|number| number.is_ok_and(|value| value > 0));
                 match are_numbers && numbers.count().is_multiple_of(2) {
                     true => Ok(text.to_owned()),
                     false => Err("Invalid save parameters".to_owned()),
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_present_value_is_accepted_in_any_form() {
+    fn accepts_current_value_in_any_form() {
         for (form, value, text) in [
             (Form::Switch, "yes", "YES"),
             (Form::Word("a, b"), "a", "A"),
@@ -152,9 +152,9 @@ mod tests {
     }
 
     #[test]
-    fn other_values_are_refused_for_their_reason() {
+    fn rejects_invalid_and_immutable_values() {
         let immutable = "can't set immutable config";
-        for (form, text, why) in [
+        for (form, text, expected) in [
             (Form::Switch, "no", immutable),
             (Form::Switch, "maybe", "argument must be 'yes' or 'no'"),
             (Form::Word("yes, b"), "b", immutable),
@@ -168,7 +168,11 @@ mod tests {
             (Form::MemoryOrPart, "200%", "percentage argument must be less or equal to 100"),
             (Form::Text, "x", immutable),
         ] {
-            assert_eq!(change(form, "yes", text, Effect::Refused), Err(why.to_owned()), "{text}");
+            assert_eq!(
+                change(form, "yes", text, Effect::Refused),
+                Err(expected.to_owned()),
+                "{text}"
+            );
         }
     }
 }

@@ -70,7 +70,7 @@ impl Tls {
         &mut self,
         context: &mut Context<'_>,
         input: Option<&mut BytesMut>,
-        writes: bool,
+        wants_write: bool,
     ) -> Poll<io::Result<Ready>> {
         if let Some(input) = input {
             loop {
@@ -86,7 +86,7 @@ impl Tls {
         }
         // The session may have its own protocol messages to send.
         match self.poll_flush(context)? {
-            Poll::Ready(()) if writes => Poll::Ready(Ok(Ready::Writable)),
+            Poll::Ready(()) if wants_write => Poll::Ready(Ok(Ready::Writable)),
             _ => Poll::Pending,
         }
     }
@@ -121,27 +121,27 @@ impl Tls {
     /// and `None` if no data is available yet.
     fn take(&mut self, input: &mut BytesMut) -> io::Result<Option<usize>> {
         let mut reader = self.session.reader();
-        let mut taken = 0;
+        let mut total = 0;
         loop {
-            let room = input.capacity() - input.len();
+            let free = input.capacity() - input.len();
             let read = match reader.fill_buf() {
                 Ok(bytes) => {
-                    let read = bytes.len().min(room);
+                    let read = bytes.len().min(free);
                     input.extend_from_slice(&bytes[..read]);
                     read
                 }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    return Ok((taken > 0).then_some(taken));
+                    return Ok((total > 0).then_some(total));
                 }
                 // Many clients disconnect without sending `close_notify`.
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(Some(taken)),
+                Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(Some(total)),
                 Err(error) => return Err(error),
             };
             if read == 0 {
-                return Ok(Some(taken));
+                return Ok(Some(total));
             }
             reader.consume(read);
-            taken += read;
+            total += read;
         }
     }
 
