@@ -88,7 +88,7 @@ proptest! {
     fn corrupt_input_does_not_panic(message in fuzz::message(), position: usize, bits in 1u8..) {
         let mut bytes = encode(&message);
         let position = position % bytes.len();
-        prop_assert!(decode(&bytes[..place]).is_err());
+        prop_assert!(decode(&bytes[..position]).is_err());
         bytes.push(0);
         prop_assert!(decode(&bytes).is_err());
         bytes.pop();
