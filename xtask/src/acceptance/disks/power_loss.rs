@@ -11,10 +11,7 @@ const ROUNDS: &str = "500";
 
 pub(super) fn run(context: &Context) -> Result<Measurements> {
     let nodes = CargoTest { package: "kontiki-sim", name: "power_loss_loses_nothing_acknowledged" };
-    let engine = CargoTest {
-        package: "kontiki-storage",
-        name: "power_cuts_under_the_real_engine_lose_nothing_acknowledged",
-    };
+    let engine = CargoTest { package: "kontiki-storage", name: "lsm_engine_survives_power_loss" };
     let nodes = nodes.run_with(context, &[("KONTIKI_ROUNDS", ROUNDS)])?;
     let engine = engine.run(context)?;
     Ok(Measurements::from_iter([

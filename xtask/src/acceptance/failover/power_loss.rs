@@ -10,5 +10,5 @@ pub(super) fn power_loss(context: &Context) -> Result<Measurements> {
 }
 
 pub(super) fn without_sync(context: &Context) -> Result<Measurements> {
-    CargoTest { package: "kontiki-sim", name: "without_the_sync_power_loss_is_seen" }.run(context)
+    CargoTest { package: "kontiki-sim", name: "disabled_sync_loses_writes" }.run(context)
 }

@@ -6,5 +6,5 @@ use crate::acceptance::runners::cargo_test::CargoTest;
 use crate::acceptance::{Context, Measurements};
 
 pub(super) fn run(context: &Context) -> Result<Measurements> {
-    CargoTest { package: "kontiki-sim", name: "a_stale_read_looks_as_it_did" }.run(context)
+    CargoTest { package: "kontiki-sim", name: "stale_read_matches_golden_file" }.run(context)
 }

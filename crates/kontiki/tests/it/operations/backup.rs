@@ -96,7 +96,7 @@ fn check_recovery(dir: &Path) {
 
 #[test]
 fn backup_under_load_restores_acknowledged_writes() {
-    let (_root, dir) = restored_dir();
+    let (_root, dir) = temp_dir();
     let source = Cluster::up(&dir, 3);
     let mut client = source.client(0);
     for_each_key(&source, |client, number| {
